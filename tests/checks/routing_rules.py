@@ -37,7 +37,7 @@ RULES = [
     ("503 pauses", MODELS + "health/verdict.rs", "pause(&same, cause, lasts)", "None"),
     ("a refused account pauses the model", MODELS + "health/verdict.rs", "pause(&model, Cause::Failure, LONGEST)", "None"),
     ("no connection pauses", MODELS + "health/verdict.rs", "pause(&everything, Cause::Unreachable, FAILURE)", "None"),
-    ("two broken servers end a request", MODELS + "routing/providers/dispatch.rs", "runs.plus(failure)", "if failure == RunFailure::Crash { runs.clone() } else { runs.plus(failure) }"),
+    ("two broken servers end a request", MODELS + "routing/providers/dispatch.rs", "ledger.record(failure)", "if failure != RunFailure::Crash { ledger.record(failure) }"),
     ("leaves a server that unloaded", MODELS + "routing/providers.rs", "provider.wait_until_unloaded(wanted).await", "pending::<()>().await"),
     ("leaves a server that is lost", MODELS + "routing/providers/dispatch.rs", "has_others && !request.has_acting_tools", "false"),
     ("a silent server gets a probe", MODELS + "stall/watch.rs", "!self.may_be_probed()", "true"),

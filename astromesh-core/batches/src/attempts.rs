@@ -17,7 +17,7 @@ use astromesh_core::model_api::server_error;
 use astromesh_core::text::excerpt;
 use astromesh_core::text::text_file::plain_json;
 use astromesh_models::{StreamError, WholeAnswer};
-use astromesh_router::{FailedRuns, RunFailure};
+use astromesh_router::{RunFailure, RunLedger};
 use hyper::body::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{HeaderMap, Request, StatusCode};
@@ -139,18 +139,12 @@ impl Attempts<'_> {
         if fields.wants_logprobs() && has_top_logprobs(body) {
             after_failure = streamed.take();
         }
-        let (mut earlier_runs, mut proxy_errors) = (FailedRuns::default(), 0);
+        let (mut has_crashed, mut proxy_errors) = (false, 0);
         loop {
             let turn = self.throttle.turn(is_suspect).await;
             let sent = streamed.as_ref().unwrap_or(body).clone();
-            let mut request = self.request.clone().map(|_| full(sent));
-            request.extensions_mut().insert(earlier_runs.clone());
-            let response = (self.run)(request).await;
-            let failure = worst_failure(&response, &earlier_runs);
-            if failure == Some(RunFailure::Crash) {
-                // The next attempt runs alone, so one more crash shows that this request is the cause.
-                earlier_runs = FailedRuns::default().plus(RunFailure::Crash);
-            }
+            let (response, failure) = self.send(sent, has_crashed).await;
+            has_crashed |= failure == Some(RunFailure::Crash);
             let pause = backoff.pause(response.headers());
             let (verdict, outcome) = self.read(response, failure).await;
             let needs_whole = verdict == Verdict::NoStream || refuses_stream(&outcome);
@@ -201,6 +195,24 @@ impl Attempts<'_> {
 
     fn api(&self) -> Option<ModelApi> {
         ModelApi::at(self.request.uri().path())
+    }
+
+    /// Sends the request once with this `body`. Also returns whether a server has crashed with it, or has only failed it.
+    async fn send(&self, body: Bytes, has_crashed: bool) -> (Response, Option<RunFailure>) {
+        let ledger = RunLedger::default();
+        if has_crashed {
+            // This attempt runs alone, so one more crash shows that the request is the cause.
+            ledger.record(RunFailure::Crash);
+        }
+        let mut request = self.request.clone().map(|_| full(body));
+        request.extensions_mut().insert(ledger.clone());
+        let response = (self.run)(request).await;
+        let earlier = u8::from(has_crashed);
+        if ledger.crashes() > earlier {
+            return (response, Some(RunFailure::Crash));
+        }
+        let has_failed = ledger.failures() > earlier;
+        (response, has_failed.then_some(RunFailure::Error))
     }
 
     /// `failure` is the worst one at a server during this attempt.
@@ -272,15 +284,6 @@ impl Attempts<'_> {
             (verdict, body) => (verdict, body.map(|body| (status, body))),
         }
     }
-}
-
-/// Whether a server has crashed with the request since its `earlier` runs, or has only failed it.
-fn worst_failure(response: &Response, earlier: &FailedRuns) -> Option<RunFailure> {
-    let runs = response.extensions().get::<FailedRuns>()?;
-    if runs.crashes() > earlier.crashes() {
-        return Some(RunFailure::Crash);
-    }
-    (runs != earlier).then_some(RunFailure::Error)
 }
 
 /// Whether the answer has an object for each alternative of each token.

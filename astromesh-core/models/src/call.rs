@@ -17,7 +17,7 @@ use astromesh_core::model_api::row::Stream;
 use astromesh_core::model_api::{ModelApi, SentText};
 use astromesh_core::text::excerpt;
 use astromesh_core::text::text_file::plain_json;
-use astromesh_router::{RequestOrigin, assign_request_id};
+use astromesh_router::{RequestOrigin, RunLedger, assign_request_id};
 use astromesh_telemetry::requests::Recorder;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_LENGTH, HeaderValue, UPGRADE};
@@ -79,6 +79,8 @@ pub struct ModelCall {
     pub keep_alive: Option<StreamFormat>,
     /// The beginning of the answer, if the client has it from a node that is gone.
     pub(crate) sent: Option<SentText>,
+    /// Limits its runs.
+    pub(crate) ledger: RunLedger,
 }
 
 /// A request for the list of models, or for one of them.
@@ -208,6 +210,12 @@ impl Models {
             Stream::Messages => Some(StreamFormat::ANTHROPIC),
             Stream::Lines | Stream::None => None,
         };
+        let ledger = if is_forwarded(&head.headers) {
+            RunLedger::read(&head.headers)
+        } else {
+            // A batch brings its own.
+            head.extensions.remove().unwrap_or_default()
+        };
         Ok(ModelCall {
             models: Arc::clone(self),
             sender,
@@ -216,6 +224,7 @@ impl Models {
             request,
             keep_alive,
             sent: None,
+            ledger,
         })
     }
 
@@ -272,7 +281,7 @@ impl ModelCall {
 impl ListRequest {
     /// Whether the list is not for a node, which may be one of another mesh and asks for models only.
     pub fn is_for_people(&self) -> bool {
-        !self.head.headers.contains_key(HOPS_HEADER)
+        !is_forwarded(&self.head.headers)
     }
 
     /// Returns the part of `list` that is wanted.
@@ -298,6 +307,11 @@ impl ListRequest {
             }
         }
     }
+}
+
+/// Whether the sender is a node, which may be a static peer. A false claim harms only its sender.
+pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers.contains_key(HOPS_HEADER)
 }
 
 /// Whether the client wants to continue with a WebSocket. Other offers can be ignored (RFC 9110, section 7.8), such as that of

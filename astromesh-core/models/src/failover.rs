@@ -29,10 +29,10 @@ use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_core::text::excerpt;
 use astromesh_router::{
-    BudgetExemption, FailedRuns, LostNode, Routed, RunFailure, StreamWatch, log_decision,
+    BudgetExemption, LostNode, Routed, RunFailure, StreamBreak, StreamWatch, log_decision,
 };
 use futures_util::stream;
-use history::{Break, Failovers};
+use history::Failovers;
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{CONTENT_LENGTH, HeaderMap};
@@ -117,14 +117,9 @@ pub(crate) async fn rest_of(text: SentText, call: &Arc<ModelCall>) -> Option<Res
     let request = continuing_request::request(&call.request, &sent).ok()?;
     sent.limit = token_limit(&call.request);
     let mut exemption = BudgetExemption::default();
+    call.ledger.record(RunFailure::Crash);
     let response = call
-        .ask_for_rest(
-            &request,
-            call.patience(&request),
-            &FailedRuns::default(),
-            None,
-            &mut exemption,
-        )
+        .ask_for_rest(&request, call.patience(&request), None, &mut exemption)
         .await
         .ok()?
         .response;
@@ -154,12 +149,11 @@ fn with_continuation(mut response: Response, sent: SentAnswer, call: Arc<ModelCa
         has_timed_out: false,
         silent_since: Instant::now(),
         source,
+        failovers: Failovers::new(sent.tokens),
         sent,
         models: Arc::clone(&call.models),
         call: call.models.context.bodies.has_room().then_some(call),
         is_at_seam: false,
-        runs: head.extensions.get().cloned().unwrap_or_default(),
-        failovers: Failovers::default(),
         exemption: BudgetExemption::default(),
         ending: None,
         is_over: false,
@@ -234,8 +228,6 @@ struct ContinuedAnswer {
     call: Option<Arc<ModelCall>>,
     /// Whether the next events are the first ones of another server.
     is_at_seam: bool,
-    /// The failures before its first stream began.
-    runs: FailedRuns,
     failovers: Failovers,
     exemption: BudgetExemption,
     /// How the stream of the last server ended, if another one is to go on.
@@ -326,17 +318,30 @@ impl ModelCall {
         watch.lost_node().filter(|_| is_cut_off)
     }
 
+    /// Enters in the ledger that a stream has failed with this `outcome` after so many `tokens`.
+    fn count_break(&self, tokens: usize, outcome: &AnswerOutcome, watch: &StreamWatch) {
+        if let Some(LostNode::Silent(node)) = watch.lost_node() {
+            return self.ledger.record_silence(&node);
+        }
+        self.ledger.record_break(match outcome {
+            AnswerOutcome::Refused(_) if tokens == 0 => StreamBreak::Refusal,
+            AnswerOutcome::Failed(_) if outcome.subject() != Some(ErrorSubject::DeadGpu) => {
+                StreamBreak::ErrorEvent
+            }
+            _ => StreamBreak::Crash,
+        });
+    }
+
     /// Asks for the stream that takes the place of a `broken` one.
     async fn replace(
         &self,
         broken: &mut Body,
         request: &ModelRequest,
         patience: Duration,
-        runs: &FailedRuns,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Routed, String> {
-        let asking = self.ask_for_rest(request, patience, runs, lost, exemption);
+        let asking = self.ask_for_rest(request, patience, lost, exemption);
         let routed = keep_briefly(broken, asking).await?;
         let headers = routed.response.headers();
         if !is_stream(headers) {
@@ -385,34 +390,25 @@ impl ModelCall {
         }
     }
 
-    /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer,
-    /// and `runs` had failed before that began.
+    /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer.
     async fn ask_for_rest(
         &self,
         request: &ModelRequest,
         patience: Duration,
-        runs: &FailedRuns,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Routed, String> {
         let retries = &self.models.router.retries;
-        let mut runs = runs_after_break(request, runs, lost.as_ref());
-        if runs.end().is_some() {
-            runs = retries
-                .without_pause(&runs)
-                .await
-                .ok_or("other servers have failed this request too")?;
-        }
         let mut search = Search::new(patience);
         loop {
             let mut is_at_limit = false;
             let response = match retries.may_retry(lost.as_ref(), exemption).await {
                 true => {
-                    let routed = self.route(request, &runs).await;
+                    let routed = self.route(request).await;
                     if routed.response.status().is_success() {
                         return Ok(routed);
                     }
-                    is_at_limit = routed.failed_runs.end().is_some();
+                    is_at_limit = self.ledger.limit().is_some();
                     routed.response
                 }
                 false => ApiFormat::of(request.api).unavailable(TOO_MANY, LONGEST_PAUSE),
@@ -431,27 +427,6 @@ impl ModelCall {
             }
             search.pause().await;
         }
-    }
-}
-
-/// The failed runs with which the `request` for the rest of an answer begins. `before` had failed before that answer began.
-fn runs_after_break(
-    request: &ModelRequest,
-    before: &FailedRuns,
-    lost: Option<&LostNode>,
-) -> FailedRuns {
-    // One server has broken off, and the request may be the reason. An answer with text shows
-    // that it was not the reason for earlier failures.
-    let before = if request.continues.is_some() {
-        &FailedRuns::default()
-    } else if request.is_restart {
-        before
-    } else {
-        return before.clone();
-    };
-    match lost {
-        Some(LostNode::Silent(node)) => before.plus_silence(node),
-        Some(LostNode::Closed(_)) | None => before.plus(RunFailure::Crash),
     }
 }
 
@@ -567,14 +542,7 @@ impl ContinuedAnswer {
                 return false;
             };
             self.sent.read();
-            // Leaving the node would end the request, although the node may only have paused.
-            let is_last_run =
-                self.sent.tokens == 0 && self.runs.plus(RunFailure::Crash).end().is_some();
-            !is_last_run
-                && self
-                    .failovers
-                    .obstacle(&self.source, self.sent.tokens)
-                    .is_none()
+            (self.failovers.has_advanced(self.sent.tokens) || !call.ledger.is_last_run())
                 && continuing_request::request(&call.request, &self.sent)
                     .is_ok_and(|rest| call.can_move(&rest, silent))
         };
@@ -618,19 +586,12 @@ impl ContinuedAnswer {
     async fn rest(&mut self) -> Result<Routed, String> {
         self.sent.read();
         let (source, tokens) = (&self.source, self.sent.tokens);
-        if !self.has_overflowed() {
-            let retries = &self.models.router.retries;
-            let obstacle = self.failovers.proven_obstacle(source, tokens, retries);
-            if let Some(obstacle) = keep_briefly(&mut self.body, obstacle).await {
-                return Err(obstacle.to_owned());
-            }
-        }
         let call = self.call.as_ref().ok_or(NO_MEMORY)?;
         let outcome = self.of_server.outcome();
         let mut request = continuing_request::request(&call.request, &self.sent)?;
         request.was_refused = matches!(outcome, AnswerOutcome::Refused(_));
         if tokens == 0 && request.was_refused {
-            // A refusal is no failed run.
+            // Its server has not run it.
             request.is_restart = false;
         }
         // The model may be thinking in silence. It would be paid for twice, and the client would wait twice.
@@ -641,32 +602,32 @@ impl ContinuedAnswer {
         if self.failovers.overflows > 0 && call.is_plain_retry(&request) {
             return Err("it has begun again once already".to_owned());
         }
-        if tokens > 0 {
-            // A server has read the prompt and begun to answer, so the request did not cause the earlier failures.
-            self.runs = FailedRuns::default();
-        } else if matches!(outcome, AnswerOutcome::Failed(_))
-            && outcome.subject() != Some(ErrorSubject::DeadGpu)
-        {
-            // An error event counts as a crash, but nobody has checked its server. That is too little to end the request.
-            self.runs = self.runs.without_crashes();
+        let has_overflowed = self.has_overflowed();
+        let is_silent = matches!(self.watch.lost_node(), Some(LostNode::Silent(_)));
+        let is_repeated = !has_overflowed && !is_silent && self.failovers.repeats_break(source);
+        let has_advanced = self.failovers.has_advanced(tokens);
+        if has_advanced && !is_repeated {
+            call.ledger.record_progress();
+        }
+        if !has_overflowed {
+            call.count_break(tokens, &outcome, &self.watch);
         }
         self.sent.limit = token_limit(&call.request);
         // The client can act on a refusal, so only a server that is ready now gets the request.
-        let patience = if outcome.objection().is_some() && !self.has_overflowed() {
+        let patience = if outcome.objection().is_some() && !has_overflowed {
             Duration::ZERO
         } else {
             call.patience(&request)
         };
         let lost = call.record_break(source, tokens, &outcome, &self.watch);
-        call.replace(
-            &mut self.body,
-            &request,
-            patience,
-            &self.runs,
-            lost,
-            &mut self.exemption,
-        )
-        .await
+        let (body, exemption) = (&mut self.body, &mut self.exemption);
+        let rest = call
+            .replace(body, &request, patience, lost, exemption)
+            .await;
+        if rest.is_err() && has_advanced && is_repeated {
+            return Err("the same server broke it off twice".to_owned());
+        }
+        rest
     }
 
     /// Ends an answer whose stream has broken off after the reason of the end.
@@ -727,22 +688,10 @@ impl ContinuedAnswer {
         let source = source(response.headers());
         log::info!("the answer of {} goes on at {source}", self.source);
         self.models.continued.add(&self.source, &source);
-        let before = std::mem::replace(&mut self.source, source);
+        self.source = source;
         begin_rest(&mut self.sent, response.headers());
-        if self.has_overflowed() {
-            self.failovers.overflows += 1;
-        } else {
-            // A pause allows one more attempt. If the request has used that attempt, its runs no longer name the node.
-            let silent_node = match self.watch.lost_node() {
-                Some(LostNode::Silent(_)) => routed.failed_runs.silent_node().cloned(),
-                Some(LostNode::Closed(_)) | None => None,
-            };
-            self.failovers.breaks.push(Break {
-                source: before,
-                tokens: self.sent.tokens,
-                silent_node,
-            });
-        }
+        self.failovers
+            .go_on(self.sent.tokens, self.has_overflowed());
         (self.reached_limit, self.has_timed_out) = (None, false);
         self.silent_since = Instant::now();
         self.of_server = AnswerStatus::follow(&mut response, self.text);

@@ -23,15 +23,15 @@ use astromesh_core::api::{
 };
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::full;
-use astromesh_core::http::response::{forbid_retry, header_text};
+use astromesh_core::http::response::{Response, forbid_retry, header_text};
 use astromesh_core::http::unforwarded_fields::remove_fields;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{
-    FailedRuns, Job, Need, RouteOutcome, Routed, RunFailure, Session, can_take_over,
-    is_server_error, log_decision,
+    Job, Need, RouteOutcome, Routed, RunLimit, Session, can_take_over, is_server_error,
+    log_decision,
 };
-use hyper::Request;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue, TE};
+use hyper::{Request, StatusCode};
 use maia::NodeId;
 use maia::view::Capability;
 use parking_lot::Mutex;
@@ -40,23 +40,39 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 impl ModelCall {
-    /// Has the best node run `request`, which has failed these `runs` before. It is the request of the call, or asks for the rest of the
-    /// answer.
-    pub(crate) async fn route(&self, request: &ModelRequest, runs: &FailedRuns) -> Routed {
+    /// Has the best node run `request`, as far as the ledger allows. It is the request of the call, or asks for the rest of the answer.
+    pub(crate) async fn route(&self, request: &ModelRequest) -> Routed {
         if self.models.is_before_first_look() {
             // A paid service would get the request, although a server of this machine has the model.
             Box::pin(self.models.found_servers()).await;
         }
-        let mut routed = self.route_once(request, runs).await;
-        if routed.failed_runs.has_ended_since(runs) {
+        let mut routed = match self.ledger.limit() {
+            None => self.route_once(request, None).await,
+            Some(limit) => self.failure(request, &limit.to_string()),
+        };
+        if self.ledger.limit().is_some() {
             // Few requests get here, and the others need no memory for this.
             routed = Box::pin(self.try_last_attempt(request, routed)).await;
         }
         routed
     }
 
-    /// Takes `request` through the router.
-    async fn route_once(&self, request: &ModelRequest, runs: &FailedRuns) -> Routed {
+    /// The end of a request whose servers have failed, if there is no response of theirs.
+    fn failure(&self, request: &ModelRequest, message: &str) -> Routed {
+        let mut response = ApiFormat::of(request.api).error(StatusCode::BAD_GATEWAY, message);
+        self.advise_retry(&mut response);
+        Routed::rejected(response, RouteOutcome::Broken)
+    }
+
+    /// Tells the client if it must not send the request again.
+    fn advise_retry(&self, response: &mut Response) {
+        if self.ledger.limit().is_some_and(RunLimit::forbids_retry) {
+            forbid_retry(response);
+        }
+    }
+
+    /// Takes `request` through the router, to any node or to `only_node`.
+    async fn route_once(&self, request: &ModelRequest, only_node: Option<&NodeId>) -> Routed {
         let (models, origin) = (&self.models, self.sender.origin);
         let target = match self.target(request).await {
             Ok(target) => target,
@@ -92,7 +108,7 @@ impl ModelCall {
             body_limit: models.body_limit(),
             // The whole body is in memory anyway.
             replay_bytes: usize::MAX,
-            is_local: models.has(Service::Inference),
+            is_local: models.has(Service::Inference) && only_node.is_none(),
             may_use_local_servers: self.sender.is_local,
             limits: [None, Some(&models.limit)],
             queue_timeout: target.providers().client.queue_timeout(
@@ -102,7 +118,8 @@ impl ModelCall {
             ),
             may_forward: models.may_forward(origin),
             is_rest: request.is_failover(),
-            failed_runs: runs.clone(),
+            ledger: Some(&self.ledger),
+            only_node,
         };
         // With the box, short requests need no memory for quotes.
         if job.may_forward
@@ -129,12 +146,7 @@ impl ModelCall {
             let last = &models.conversations;
             routed.response = response_id::remember(last, request, node, routed.response);
         }
-        // After errors that the servers have survived, a retry of the client may well succeed.
-        if routed.failed_runs.has_ended_since(runs)
-            && routed.failed_runs.end() != Some(RunFailure::Error)
-        {
-            forbid_retry(&mut routed.response);
-        }
+        self.advise_retry(&mut routed.response);
         if routed.response.status().is_success() && is_server_error(&routed.response) {
             // No server has done better than this incomplete answer, which counts as cut off.
             AnswerStatus::follow(&mut routed.response, request.text_answer());
@@ -245,6 +257,7 @@ impl ModelCall {
             cost: OnceLock::new(),
             open: Mutex::default(),
             errors: Mutex::default(),
+            ledger: &self.ledger,
             recorder: self.recorder(),
             sends_tokens: origin.is_node() && self.head.headers.contains_key(TE),
         })

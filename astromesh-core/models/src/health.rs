@@ -1,7 +1,8 @@
 //! The health of a model server. Its `record` has the pauses that routing goes by. They come from the `verdict` on each failed request, from
 //! the outcomes of answers, from the periodic `check`, and from stall detection. `give_up` says when they end open requests,
-//! and `crash` whether the server has survived a failed one.
+//! `crash` whether the server has survived a failed one, and `breakdowns` whether it is broken for everybody.
 
+pub(crate) mod breakdowns;
 pub(crate) mod busy_watch;
 pub(crate) mod check;
 pub(crate) mod crash;
@@ -13,6 +14,7 @@ pub(crate) mod verdict;
 use crate::ModelRequest;
 use crate::catalog::Catalog;
 use crate::endpoint::Endpoint;
+use crate::health::breakdowns::Breakdowns;
 use crate::health::busy_watch::BusyWatch;
 use crate::health::record::{Cause, HealthRecord, NewPause};
 use crate::health::replicas::ModelLogs;
@@ -29,6 +31,7 @@ pub(crate) struct Health {
     endpoint: Arc<Endpoint>,
     catalog: Arc<Catalog>,
     pub(crate) record: HealthRecord,
+    pub(crate) breakdowns: Breakdowns,
     /// Whether the server has answered a health check during a request. A later check without an answer is then a failure.
     pub(crate) busy: BusyWatch,
     /// Whether the check after an error has asked a public server for its list in vain.
@@ -43,6 +46,7 @@ impl Health {
             endpoint,
             catalog,
             record: HealthRecord::default(),
+            breakdowns: Breakdowns::default(),
             busy: BusyWatch::default(),
             has_tried_list: AtomicBool::new(false),
             logs: ModelLogs::default(),

@@ -1,6 +1,7 @@
 //! One model server. A [`Provider`] joins the parts that own its state, and `send` takes a request through them.
 
 mod answer_body;
+mod breakdown_probe;
 mod capacity;
 mod exchange;
 mod last_prompts;

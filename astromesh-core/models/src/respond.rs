@@ -1,17 +1,16 @@
 //! The life of a request to a model, at the node that the client has called: the best node gets it. If only a sleeping machine has the model,
 //! that wakes up, and if the server of a streamed answer breaks off, another one goes on.
 
-use crate::call::{ModelCall, Sender};
+use crate::call::{ModelCall, Sender, is_forwarded};
 use crate::fit::ServerFit;
 use crate::health::record::PauseState;
 use crate::names::{self, NameMatch};
 use crate::{ApiFormat, Models, failover};
-use astromesh_core::api::HOPS_HEADER;
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_core::model_api::{ModelApi, SentText};
-use astromesh_router::{FailedRuns, RequestOrigin, RouteOutcome, Routed, WAKE_LIMIT, pin_in_place};
+use astromesh_router::{RequestOrigin, RouteOutcome, Routed, WAKE_LIMIT, pin_in_place};
 use futures_util::future::BoxFuture;
 use hyper::{Method, Request, StatusCode, Uri};
 use std::sync::Arc;
@@ -85,14 +84,14 @@ impl ModelCall {
             return rest;
         }
         let may_wake = call.may_wake();
-        let runs = call.earlier_runs();
-        let mut routed = call.route(&call.request, &runs).await;
-        if may_wake && routed.is_missing() {
+        let earlier_failures = call.ledger.failures();
+        let mut routed = call.route(&call.request).await;
+        if may_wake && call.lacks_server(&routed) {
             // Few requests get here, and the others need no memory for this.
             routed = Box::pin(call.wake_and_ask(routed)).await;
         }
-        if routed.failed_runs != runs {
-            call.report_runs(&mut routed);
+        if call.ledger.failures() > earlier_failures && is_forwarded(&call.head.headers) {
+            call.ledger.write(routed.response.headers_mut());
         }
         match is_followed && routed.response.status().is_success() {
             true => failover::continued(routed.response, call),
@@ -101,28 +100,9 @@ impl ModelCall {
         }
     }
 
-    /// Whether the sender is a node, which may be a static peer. A false claim harms only its sender.
-    fn is_forwarded(&self) -> bool {
-        self.head.headers.contains_key(HOPS_HEADER)
-    }
-
-    /// The failed runs that another node or a batch has given the request.
-    fn earlier_runs(&self) -> FailedRuns {
-        if self.is_forwarded() {
-            return FailedRuns::read(&self.head.headers);
-        }
-        self.head.extensions.get().cloned().unwrap_or_default()
-    }
-
-    /// Adds the failed runs to the response: as an extension, and as headers for another node.
-    fn report_runs(&self, routed: &mut Routed) {
-        routed
-            .response
-            .extensions_mut()
-            .insert(routed.failed_runs.clone());
-        if self.is_forwarded() {
-            routed.failed_runs.write(routed.response.headers_mut());
-        }
+    /// Whether no node could run the request, and it may still run.
+    fn lacks_server(&self, routed: &Routed) -> bool {
+        routed.is_missing() && self.ledger.limit().is_none()
     }
 
     /// Whether a machine may be woken for this request.
@@ -152,9 +132,9 @@ impl ModelCall {
         }
         // Its model server may need longer than its node.
         let awake = Instant::now();
-        while routed.is_missing() && awake.elapsed() < WAKE_LIMIT {
-            routed = self.route(request, &self.earlier_runs()).await;
-            if routed.is_missing() {
+        while self.lacks_server(&routed) && awake.elapsed() < WAKE_LIMIT {
+            routed = self.route(request).await;
+            if self.lacks_server(&routed) {
                 sleep(PAUSE).await;
             }
         }

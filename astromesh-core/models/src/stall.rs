@@ -4,19 +4,22 @@
 //! server gets a probe. While that has no answer, new requests go to other servers first. When the `evidence` is sufficient, the server
 //! counts as stalled until it answers the probe. Both are pauses in the health record of the server, and `give_up` says when they end its
 //! open requests.
+//!
+//! A hung request that has the only slot looks like a slow one. Such an engine shows only when clients keep leaving in silence.
 
 pub(crate) mod evidence;
 mod experience;
 pub(crate) mod probe;
 pub(crate) mod progress;
+mod runner_expiry;
 pub(crate) mod watch;
 
-use crate::health::record::covers;
+use crate::health::record::{EngineState, covers};
 use crate::request::{ModelRequest, Wanted};
 use crate::slots::stream_counts::StreamCounts;
 use astromesh_core::api::PauseScope;
 use astromesh_core::text::excerpt;
-use evidence::{Capacity, DOUBTFUL_TIMEOUT, Silence, Suspicion};
+use evidence::{Capacity, DOUBTFUL_TIMEOUT, Silence, Suspicion, judge_departures};
 use experience::Experience;
 use parking_lot::Mutex;
 use progress::{OpenRequests, Progress, ProgressReporter, Snapshot};
@@ -57,9 +60,8 @@ struct Probe {
     task: JoinSet<()>,
 }
 
-/// The requests that need an engine which has not answered a probe in time, and the message for operators, which follows the name of the
-/// provider. There is no message while the server is only avoided.
-pub(crate) type Finding = (PauseScope, Option<String>);
+/// The requests that need an engine which has not answered a probe in time, and its state.
+pub(crate) type Finding = (PauseScope, EngineState);
 
 impl StallDetector {
     /// How many streams have flowed at once.
@@ -78,11 +80,13 @@ impl StallDetector {
     }
 
     /// Looks at the progress of the requests. If a probe is due, it runs `probe`, which ends when the server reacts. `capacity` is that for
-    /// a model. Returns `None` while the engine works, as far as this node knows.
+    /// a model, and `has_spare` says whether it is worth a probe if clients have left that model. Returns `None` while the engine works, as
+    /// far as this node knows.
     pub(crate) fn check<F: Future<Output = ()> + Send + 'static>(
         &self,
         server: &Server<'_>,
         capacity: impl Fn(&str) -> Capacity,
+        has_spare: impl Fn(&str) -> bool,
         probe: impl FnOnce(&Progress) -> F,
     ) -> Option<Finding> {
         let (now, requests) = (Instant::now(), self.requests.snapshot());
@@ -95,11 +99,18 @@ impl StallDetector {
                 self.requests.forget_abandoned(probe_sent);
             } else if probe.is_overtaken(&requests, now) {
                 state.probe = None;
+            } else if probe.suspicion.follows_departures {
+                // A new request tests the engine itself, and a probe behind it would say nothing.
+                state.probe.take_if(|_| !requests.open.is_empty());
             } else if requests.open.is_empty() {
                 // No request is left that could keep the probe waiting.
                 let (stall_at, latest) = (&mut probe.suspicion.stall_at, now + DOUBTFUL_TIMEOUT);
                 *stall_at = Some(stall_at.map_or(latest, |at| at.min(latest)));
             }
+        } else if requests.open.is_empty() {
+            let suspicion = judge_departures(&requests.abandoned, &state.experience, now);
+            let suspicion = suspicion.filter(|it| has_spare(&it.probed.wanted.model));
+            state.probe = suspicion.map(|suspicion| Probe::start(server, suspicion, probe, now));
         } else if let Some(since) =
             (requests.last_progress.max(requests.busy_since)).max(state.reacted)
         {
@@ -167,12 +178,16 @@ impl Probe {
         if now < self.suspicion.avoid_at {
             return None;
         }
-        let reason = self.has_stalled(now).then(|| {
-            format!(
+        let state = if self.has_stalled(now) {
+            EngineState::Stalled(format!(
                 "has stalled: model \"{}\" sends no tokens, and does not answer a request for one; restart the server",
                 excerpt(&self.suspicion.probed.wanted.model)
-            )
-        });
-        Some((self.scope.clone(), reason))
+            ))
+        } else if now < self.suspicion.prefills_end {
+            EngineState::Reading
+        } else {
+            EngineState::Silent
+        };
+        Some((self.scope.clone(), state))
     }
 }

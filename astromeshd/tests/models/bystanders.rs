@@ -4,10 +4,11 @@
 //!
 //! `EXHAUSTIVE=1 cargo test --test astromeshd bystanders::` runs all scenes.
 
+mod bad_requests;
 mod blocks;
 mod broken_servers;
 mod other_machines;
-mod scene;
+pub(super) mod scene;
 
 use astromesh_core::random;
 use lab::servers::known_errors::KnownError;

@@ -2,8 +2,10 @@
 //! ones.
 
 mod complete_answers;
+mod faulty_mesh;
 mod refusals;
 mod restarts;
+mod run_limits;
 mod silent_nodes;
 
 use crate::support::provider_node::{node, node_with};

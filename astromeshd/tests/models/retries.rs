@@ -108,9 +108,12 @@ impl Fleet {
     }
 }
 
+/// The probes of its node do not count.
 fn runs(server: &Mock) -> usize {
+    let is_run = |body: &str| !body.is_empty() && !body.contains(r#""Hi""#);
     let requests = server.requests();
-    requests.iter().filter(|it| !it.body.is_empty()).count()
+    let bodies = requests.iter().map(|it| String::from_utf8_lossy(&it.body));
+    bodies.filter(|body| is_run(body)).count()
 }
 
 /// The first turn of a conversation of its own.

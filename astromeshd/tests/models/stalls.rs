@@ -355,6 +355,86 @@ async fn a_stall_of_ollama_is_found_and_concerns_one_model() {
     }
 }
 
+/// A node with two default Ollama servers that have loaded the model.
+async fn with_two_ollamas() -> (Daemon, [Server; 2]) {
+    let servers = [
+        Server::start(Kind::Ollama, 1).await,
+        Server::start(Kind::Ollama, 1).await,
+    ];
+    let providers = [servers[0].provider("a", ""), servers[1].provider("b", "")];
+    let node = node(&providers, &[]).await;
+    sleep(2 * SECOND).await;
+    assert_eq!(ask_all(&node, &["write"; 4]).await, 4);
+    assert!(servers.iter().all(|server| server.streams() > 0));
+    (node, servers)
+}
+
+/// Two people ask at once, and wait for 12 s. Returns how many leave without an answer.
+async fn ask_pair(node: &Daemon, prompt: &str) -> usize {
+    let person = async |name| {
+        let body = with_tools(chat("m", &format!("{prompt} {name}")));
+        timeout(12 * SECOND, ask(node, Duration::ZERO, body)).await != Ok(true)
+    };
+    let have_left = join_all(["ana", "bob"].map(person)).await;
+    sleep(2 * SECOND).await;
+    have_left.into_iter().filter(|has_left| *has_left).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_ollama_gets_no_questions_after_two_clients_have_left_it() {
+    let (node, [hung, _other]) = with_two_ollamas().await;
+    hung.engine.block();
+    let mut lost = Vec::new();
+    for round in 0..6 {
+        lost.push(ask_pair(&node, &format!("greet {round}")).await);
+    }
+    assert_eq!(lost, [1, 1, 0, 0, 0, 0]);
+    assert!(!is_stalled(&node).await, "other programs may be using it");
+
+    hung.engine.unblock();
+    sleep(2 * SECOND).await;
+    let before = hung.streams();
+    assert_eq!(ask_pair(&node, "greet again").await, 0);
+    assert_eq!(hung.streams(), before + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_give_up_long_prompts_cause_no_probe() {
+    let (node, servers) = with_two_ollamas().await;
+    servers.iter().for_each(|server| server.engine.block());
+    for round in 0..4 {
+        let prompt = format!("greet {round} {}", "code ".repeat(1_000));
+        assert_eq!(ask_pair(&node, &prompt).await, 2);
+    }
+    assert_eq!(servers.map(|server| server.probes()), [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_pause_so_that_ollama_can_end_a_hung_runner() {
+    let server = Server::start(Kind::Ollama, 4).await;
+    let node = solo(&server, "parallel: 4").await;
+    let hang = async {
+        sleep(4 * SECOND).await;
+        server.engine.block();
+        within(15 * SECOND, "it is found", async || is_stalled(&node).await).await;
+    };
+    tokio::select! {
+        _ = ask_all(&node, &["write"]) => unreachable!(),
+        () = hang => {}
+    }
+    sleep(130 * SECOND).await;
+    let probes = server.probes();
+    sleep(310 * SECOND).await;
+    assert_eq!((server.probes(), is_stalled(&node).await), (probes, true));
+
+    // A refused request ends the pause, so its retry is answered.
+    server.engine.unblock();
+    let body = chat("m", "greet");
+    assert_eq!(post(&node, CHAT, &body.to_string()).await.status, 503);
+    assert!(ask(&node, 5 * SECOND, body).await);
+    assert_eq!(server.engine.loads(), 1);
+}
+
 /// Lets the HTTP front of a server stand still for so many seconds, from four seconds on.
 async fn pause_front(server: &Server, seconds: u32) {
     sleep(4 * SECOND).await;

@@ -17,8 +17,8 @@ use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::http::{Body, full};
 use astromesh_core::text::text_file::plain_json;
 use astromesh_router::{
-    Admission, ErrorResponses, FailedRuns, FindQueues, Job, LocalRunner, Need, NotRun, Ranking,
-    Rejection, RequestOrigin, Routed, Session, Target, can_take_over, penalty,
+    Admission, ErrorResponses, FindQueues, Job, LocalRunner, Need, NotRun, Ranking, Rejection,
+    RequestOrigin, Routed, Session, Target, can_take_over, penalty,
 };
 use http_body_util::BodyExt;
 use hyper::header::HeaderValue;
@@ -106,7 +106,8 @@ impl<'a> AgentRun<'a> {
             queue_timeout: self.agents.context.settings.limits.node_first_byte_timeout,
             may_forward: !origin.is_node(),
             is_rest: self.attempt == RunAttempt::Resumed,
-            failed_runs: FailedRuns::default(),
+            ledger: None,
+            only_node: None,
         };
         let has_key = request.headers().contains_key(IDEMPOTENCY_KEY);
         // A node with static peers is no member, and only this header shows that it is a node.
@@ -306,12 +307,7 @@ impl LocalRunner for AgentRun<'_> {
         Ok(Request::from_parts(head, full(body)))
     }
 
-    async fn run(
-        &self,
-        mut request: Request<Body>,
-        _: Admission,
-        _runs: &mut FailedRuns,
-    ) -> Result<Response, NotRun> {
+    async fn run(&self, mut request: Request<Body>, _: Admission) -> Result<Response, NotRun> {
         let has_client = request.extensions().get::<BackgroundRun>().is_none();
         if self.attempt == RunAttempt::Resumable && has_client {
             request.extensions_mut().insert(LocalClient);

@@ -1,56 +1,47 @@
-//! The failovers of one answer so far, and whether they allow another one.
+//! The failovers of one answer so far, and whether its text has advanced since the last one. Only then does its
+//! [ledger](astromesh_router::RunLedger) begin anew.
 
-use astromesh_router::Retries;
-use maia::NodeId;
-
-/// A server that breaks off sooner after it has taken over ends the answer: the request may be the reason.
+/// If a server breaks off sooner after it has taken over, the request may be the reason.
 const MIN_PROGRESS: usize = 20;
 
-/// A stream that another server has taken over.
-pub(super) struct Break {
-    /// The server that has broken off.
-    pub(super) source: String,
-    /// How many tokens the client had then.
-    pub(super) tokens: usize,
-    /// Its node, if that has fallen silent and may only have paused.
-    pub(super) silent_node: Option<NodeId>,
-}
-
-#[derive(Default)]
 pub(super) struct Failovers {
-    pub(super) breaks: Vec<Break>,
+    /// With so many tokens, the text has advanced.
+    goal: usize,
+    /// The servers that have ended a stream of this answer themselves.
+    broken: Vec<String>,
     /// How often other requests have filled the context of its server. That is no fault of the request or of the server.
     pub(super) overflows: usize,
 }
 
 impl Failovers {
-    /// Why no further failover is allowed if `source` breaks off now. `tokens` is the number that the client has received.
-    pub(super) fn obstacle(&self, source: &str, tokens: usize) -> Option<&'static str> {
-        if tokens < self.breaks.last()?.tokens.saturating_add(MIN_PROGRESS) {
-            return Some("the next server broke off as well");
+    /// For an answer of which the client has so many `tokens`. The next one shows that a server has read the prompt.
+    pub(super) fn new(tokens: usize) -> Self {
+        Self {
+            goal: tokens.saturating_add(1),
+            broken: Vec::new(),
+            overflows: 0,
         }
-        // Ollama ends the stream of a model that repeats itself, and would do so each time.
-        if self.breaks.iter().any(|earlier| earlier.source == source) {
-            return Some("the same server broke it off twice");
-        }
-        None
     }
 
-    /// Like `obstacle`, but removes the breaks that were only pauses. It may wait until a silent node answers or is dead.
-    pub(super) async fn proven_obstacle(
-        &mut self,
-        source: &str,
-        tokens: usize,
-        retries: &Retries,
-    ) -> Option<&'static str> {
-        for index in (0..self.breaks.len()).rev() {
-            self.obstacle(source, tokens)?;
-            if let Some(node) = &self.breaks[index].silent_node
-                && retries.has_only_paused(node).await
-            {
-                self.breaks.remove(index);
-            }
+    /// Whether the text has advanced if the client has so many `tokens`.
+    pub(super) fn has_advanced(&self, tokens: usize) -> bool {
+        tokens >= self.goal
+    }
+
+    /// The server `source` has ended its stream. Returns whether it has done that before: Ollama ends the stream of a model that repeats
+    /// itself, however far that advances.
+    pub(super) fn repeats_break(&mut self, source: &str) -> bool {
+        let is_repeated = self.broken.iter().any(|earlier| earlier == source);
+        if !is_repeated {
+            self.broken.push(source.to_owned());
         }
-        self.obstacle(source, tokens)
+        is_repeated
+    }
+
+    /// Another stream takes over after so many `tokens`.
+    pub(super) fn go_on(&mut self, tokens: usize, has_overflowed: bool) {
+        let progress = if has_overflowed { 1 } else { MIN_PROGRESS };
+        self.goal = self.goal.max(tokens.saturating_add(progress));
+        self.overflows += usize::from(has_overflowed);
     }
 }

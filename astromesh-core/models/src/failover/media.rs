@@ -9,7 +9,7 @@ use astromesh_core::http::{Body, BoxError};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::server_error::ErrorSubject;
-use astromesh_router::{BudgetExemption, FailedRuns, Routed, StreamWatch};
+use astromesh_router::{BudgetExemption, Routed, StreamWatch};
 use futures_util::stream;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
@@ -24,8 +24,6 @@ struct MediaStream {
     source: String,
     /// When its head arrived.
     start: Instant,
-    /// The failures before its first stream began.
-    runs: FailedRuns,
     of_server: AnswerStatus,
     of_client: AnswerStatus,
     /// `None` once the stream cannot begin again.
@@ -42,14 +40,12 @@ pub(super) fn with_restart(mut response: Response, call: Arc<ModelCall>) -> Resp
     response.extensions_mut().insert(of_client.clone());
     response.headers_mut().remove(CONTENT_LENGTH);
     let (watch, source) = (StreamWatch::of(&response), source(response.headers()));
-    let runs = response.extensions().get().cloned().unwrap_or_default();
     response.map(|body| {
         let media = MediaStream {
             body,
             watch,
             source,
             start: Instant::now(),
-            runs,
             of_server,
             of_client,
             call: Some(call),
@@ -96,14 +92,15 @@ impl MediaStream {
     async fn restart(&mut self, call: &ModelCall) -> bool {
         let mut request = call.request.clone();
         request.is_restart = true;
-        let lost = call.record_break(&self.source, 0, &self.of_server.outcome(), &self.watch);
+        let outcome = self.of_server.outcome();
+        call.count_break(0, &outcome, &self.watch);
+        let lost = call.record_break(&self.source, 0, &outcome, &self.watch);
         let mut exemption = BudgetExemption::default();
         match call
             .replace(
                 &mut self.body,
                 &request,
                 call.patience(&request),
-                &self.runs,
                 lost,
                 &mut exemption,
             )

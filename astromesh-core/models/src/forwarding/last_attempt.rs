@@ -1,63 +1,56 @@
-//! The one attempt that a request can get after its [`FailedRuns`] have reached a limit.
+//! The one attempt that a request can get after its [ledger](astromesh_router::RunLedger) has reached a limit.
 //!
 //! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
-//! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, any server gets the attempt if one of
-//! the crashes was only a pause.
+//! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, a node that has only paused gets it.
 
+use crate::ModelRequest;
 use crate::call::ModelCall;
 use crate::fit::ServerFit;
 use crate::health::record::PauseState;
-use crate::{ApiFormat, ModelRequest};
-use astromesh_core::api::ATTEMPTS_HEADER;
+use astromesh_core::api::{ATTEMPTS_HEADER, PROVIDER_HEADER};
 use astromesh_core::config::settings::Service;
-use astromesh_core::http::response::{Response, forbid_retry};
+use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
-use astromesh_router::{FailedRuns, Routed, RunFailure, can_take_over};
+use astromesh_router::{Routed, can_take_over};
 use hyper::StatusCode;
+use maia::NodeId;
 use std::mem::replace;
 
 /// The longest body with which a node ends a request: an unfinished answer that it has held, and the last part of it.
 const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
 
 impl ModelCall {
-    /// Whether only the number of its failed `runs` has ended the request, and no fallback has had it.
-    fn may_use_fallback(&self, runs: &FailedRuns) -> bool {
-        matches!(runs.end(), Some(RunFailure::Error | RunFailure::Crash))
-            && !runs.has_used_fallback
-            && !self.sender.origin.is_node()
-    }
-
     /// Returns the result of the last attempt, or the `failure` if there is none.
     pub(super) async fn try_last_attempt(
         &self,
         request: &ModelRequest,
         mut failure: Routed,
     ) -> Routed {
-        let runs = failure.failed_runs.clone();
-        if self.may_use_fallback(&runs)
+        if self.ledger.may_use_fallback()
+            && !self.sender.origin.is_node()
             && let Some(provider) = self.best_fallback(request).await
         {
-            release_slot(&mut failure, request).await;
+            self.release_slot(&mut failure, request).await;
             let mut request = request.clone();
             request.provider = Some(provider);
-            return self.route_again(&request, &runs, failure).await;
+            return self.route_again(&request, None, failure).await;
         }
-        if runs.end() == Some(RunFailure::Crash) && runs.silent_node().is_some() {
-            release_slot(&mut failure, request).await;
-            if let Some(runs) = self.models.router.retries.without_pause(&runs).await {
-                return self.route_again(request, &runs, failure).await;
+        if let Some(node) = self.ledger.silent_node() {
+            self.release_slot(&mut failure, request).await;
+            if self.models.router.retries.has_only_paused(&node).await {
+                return self.route_again(request, Some(&node), failure).await;
             }
         }
         failure
     }
 
-    /// Returns the earlier `failure` if no server runs the request.
+    /// Sends the request to its provider, or to the `paused` node. Returns the earlier `failure` if no server runs it.
     async fn route_again(
         &self,
         request: &ModelRequest,
-        runs: &FailedRuns,
+        paused: Option<&NodeId>,
         failure: Routed,
     ) -> Routed {
         let earlier_attempts = attempts(&failure.response);
@@ -71,10 +64,11 @@ impl ModelCall {
             .log()
             .log_retry(&self.head.headers, &target, cause, false);
 
-        let mut routed = self.route_once(request, runs).await;
+        let attempt = self.route_once(request, paused);
+        let (mut routed, has_failed) = self.ledger.with_last_attempt(attempt).await;
         let all_attempts = attempts(&routed.response).saturating_add(earlier_attempts);
-        let has_failed = routed.failed_runs.has_ended_since(runs);
-        if !routed.response.status().is_success() && !has_failed {
+        let has_survived = paused.is_some_and(|node| self.is_own_server_full(node, &routed));
+        if !routed.response.status().is_success() && !has_failed && !has_survived {
             routed = failure;
         }
         routed
@@ -82,6 +76,18 @@ impl ModelCall {
             .headers_mut()
             .insert(ATTEMPTS_HEADER, all_attempts.into());
         routed
+    }
+
+    /// Whether a `node` that has paused answers with 429. Its server has then survived, and the client may try again. The 429 of its
+    /// fallback does not show that, and would invite an SDK to repeat a deadly prompt.
+    fn is_own_server_full(&self, node: &NodeId, routed: &Routed) -> bool {
+        let provider = routed.response.headers().get(PROVIDER_HEADER);
+        let others = self.models.router.inventory.others();
+        let lists = others.lists().filter(|(id, ..)| *id == node);
+        let mut servers = lists.flat_map(|(_, list, _)| &list.models);
+        let is_from_fallback =
+            servers.any(|it| it.fallback && provider.is_some_and(|name| *name == it.name));
+        routed.response.status() == StatusCode::TOO_MANY_REQUESTS && !is_from_fallback
     }
 
     /// The name of the fallback provider that fits the request best, on any reachable node.
@@ -108,24 +114,22 @@ impl ModelCall {
         let (_, best) = usable.min_by_key(|(fit, _)| *fit)?;
         Some(best.name.clone())
     }
-}
 
-/// Reads the body of a `failure` into memory. It holds a slot of its node, which the next attempt may need.
-async fn release_slot(failure: &mut Routed, request: &ModelRequest) {
-    let body = replace(failure.response.body_mut(), empty());
-    match read_bounded(body, MAX_FAILURE_BYTES).await {
-        Ok(body) => *failure.response.body_mut() = full(body),
-        Err(error) => {
-            let message =
-                format!("several model servers have failed, and the last error is lost: {error}");
-            let earlier_attempts = attempts(&failure.response);
-            failure.response = ApiFormat::of(request.api).error(StatusCode::BAD_GATEWAY, &message);
-            failure
-                .response
-                .headers_mut()
-                .insert(ATTEMPTS_HEADER, earlier_attempts.into());
-            if failure.failed_runs.end() == Some(RunFailure::Crash) {
-                forbid_retry(&mut failure.response);
+    /// Reads the body of a `failure` into memory. It holds a slot of its node, which the next attempt may need.
+    async fn release_slot(&self, failure: &mut Routed, request: &ModelRequest) {
+        let body = replace(failure.response.body_mut(), empty());
+        match read_bounded(body, MAX_FAILURE_BYTES).await {
+            Ok(body) => *failure.response.body_mut() = full(body),
+            Err(error) => {
+                let message = format!(
+                    "several model servers have failed, and the last error is lost: {error}"
+                );
+                let earlier_attempts = attempts(&failure.response);
+                failure.response = self.failure(request, &message).response;
+                failure
+                    .response
+                    .headers_mut()
+                    .insert(ATTEMPTS_HEADER, earlier_attempts.into());
             }
         }
     }

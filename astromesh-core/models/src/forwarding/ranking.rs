@@ -78,6 +78,10 @@ impl Ranking for ModelTarget<'_> {
         *self.open.lock() = None;
     }
 
+    fn has_answered_since(&self, member: &NodeId, start: Instant) -> bool {
+        self.models.nodes.history(member).has_answered_since(start)
+    }
+
     fn record_rejection(&self, member: &NodeId, rejection: &Rejection) -> bool {
         *self.open.lock() = None;
         let has_server_error = rejection.headers.contains_key(SERVER_ERROR_HEADER);

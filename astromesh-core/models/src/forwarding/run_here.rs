@@ -11,8 +11,7 @@ use astromesh_core::api::{
 use astromesh_core::http::Body;
 use astromesh_core::http::response::Response;
 use astromesh_router::{
-    Admission, ErrorResponses, FailedRuns, FindQueues, LocalRunner, NotRun, Rejection, Target,
-    queue_time,
+    Admission, ErrorResponses, FindQueues, LocalRunner, NotRun, Rejection, Target, queue_time,
 };
 use astromesh_telemetry::metrics::ObservedRequest;
 use astromesh_telemetry::requests::Recorder;
@@ -38,7 +37,6 @@ impl LocalRunner for ModelTarget<'_> {
         &self,
         mut request: Request<Body>,
         admission: Admission,
-        runs: &mut FailedRuns,
     ) -> Result<Response, NotRun> {
         let (models, start) = (self.models, Instant::now());
         let model = match self.request.model.as_str() {
@@ -54,7 +52,7 @@ impl LocalRunner for ModelTarget<'_> {
         span.set_text("gen_ai.request.model", model);
         let result = {
             // Unless it is pinned, `select!` copies this large future twice.
-            let answer = pin!(self.dispatch(request.headers(), admission, runs, &mut model_use));
+            let answer = pin!(self.dispatch(request.headers(), admission, &mut model_use));
             tokio::select! {
                 biased;
                 reason = models.halt.begun() => Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, reason).into()),
@@ -112,13 +110,12 @@ impl ModelTarget<'_> {
         &self,
         headers: &HeaderMap,
         mut admission: Admission,
-        runs: &mut FailedRuns,
         model_use: &mut ModelUse,
     ) -> Result<Response, NotRun> {
         let models = self.models;
         let may_decline = matches!(admission, Admission::IfFree);
         let start = Instant::now();
-        let runs_before = runs.clone();
+        let earlier_failures = self.ledger.failures();
         let mut queued = Duration::ZERO;
         loop {
             let providers = self.providers();
@@ -128,7 +125,7 @@ impl ModelTarget<'_> {
                 worst: self.worst_name,
                 admission,
                 queued,
-                runs,
+                ledger: self.ledger,
                 recorder: self.recorder,
                 lifecycle: &models.context.lifecycle,
                 is_in_mesh: models.context.mesh.is_some(),
@@ -143,7 +140,8 @@ impl ModelTarget<'_> {
             {
                 Ok(response) => return Ok(response),
                 // A gateway learns nothing from a node that declines.
-                Err(NoProvider::Replaced) if !may_decline || *runs != runs_before => {}
+                Err(NoProvider::Replaced)
+                    if !may_decline || self.ledger.failures() > earlier_failures => {}
                 Err(NoProvider::Declined | NoProvider::Replaced) => return Err(NotRun::Declined),
                 Err(NoProvider::Rejected(rejection))
                     if self.is_of_other_node && rejection.status == StatusCode::NOT_FOUND =>

@@ -9,7 +9,7 @@ use astromesh_core::api::{SlotTarget, WantedModel};
 use astromesh_core::http::response::{Response, forbid_retry};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::text::excerpt;
-use astromesh_router::{ErrorResponses, Target};
+use astromesh_router::{ErrorResponses, RunLedger, Target};
 use astromesh_telemetry::requests::Recorder;
 use hyper::StatusCode;
 use maia::NodeId;
@@ -39,6 +39,7 @@ pub(super) struct ModelTarget<'a> {
     pub(super) open: Mutex<Option<(NodeId, Instant)>>,
     /// The nodes whose servers have failed the request in a way for which the request may be the reason.
     pub(super) errors: Mutex<Vec<NodeId>>,
+    pub(super) ledger: &'a RunLedger,
     pub(super) recorder: Option<&'a Recorder>,
     /// Whether the node that has forwarded the request wants its tokens in a trailer.
     pub(super) sends_tokens: bool,

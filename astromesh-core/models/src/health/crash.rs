@@ -42,6 +42,10 @@ impl Health {
                 let has_dead_gpu = reply.error().subject() == ErrorSubject::DeadGpu;
                 let is_down = has_dead_gpu || self.fails_check(client).await;
                 self.record.set_crashed(&wanted, is_down);
+                if is_down {
+                    self.record.set_broken(&wanted, true);
+                    client.changes.notify();
+                }
                 is_down
             }
             _ => {
@@ -49,10 +53,6 @@ impl Health {
                 !was_down || self.fails_check(client).await
             }
         };
-        if is_down {
-            self.record.confirm_breakdown(&wanted);
-            client.changes.notify();
-        }
         match (was_down, is_down) {
             (true, true) => None,
             (false, true) => Some(RunFailure::Crash),

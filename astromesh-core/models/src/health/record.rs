@@ -9,7 +9,6 @@ use crate::request::{ModelRequest, Wanted};
 use astromesh_core::api::PauseScope;
 use maia::selector::Changes;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -62,8 +61,6 @@ struct State {
     pauses: Vec<Pause>,
     /// Since when its port has been closed at each health check.
     closed_since: Option<Instant>,
-    /// The failures of each model since its last complete answer. A pause cannot say that: the next output ends it.
-    streaks: BTreeMap<String, FailureStreak>,
     /// When a model answered last.
     last_answer: Option<Instant>,
     /// The clients that have left without an answer since then.
@@ -74,15 +71,6 @@ struct State {
     changed: Option<Instant>,
     /// Whether the last change took long, as if the server had to load the model.
     loads: bool,
-}
-
-/// Which requests have had broken streams or slow errors in a row. A number is a [`ModelRequest::try_id`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FailureStreak {
-    Once(u64),
-    /// A retry has failed too, as it does if the request is the reason.
-    Repeated(u64),
-    SeveralRequests,
 }
 
 /// How a server can take a request. The best comes first.
@@ -107,9 +95,11 @@ pub(crate) enum Cause {
     /// It has answered with 500, or has sent an error event. The request may be the reason, so other servers come first, but no request
     /// waits for the end of the pause. See [`HealthRecord::confirm_error`] and [`HealthRecord::excuse_error`].
     Error,
-    /// The same with a sign that the server itself is broken, such as an unfinished answer, a failed load or a failed health check.
+    /// The same if the server itself is broken. A failed health check shows that, and otherwise [`breakdowns`](super::breakdowns) decides.
     Breakdown,
-    /// Its engine sends no tokens, and has not answered a probe yet.
+    /// Its engine sends no tokens, and has not answered a probe yet. It may be reading a prompt, so requests still wait for it.
+    Reading,
+    /// No prompt explains that any longer.
     Silent,
     /// That has lasted so long that the engine counts as hanging.
     Stalled,
@@ -123,6 +113,15 @@ pub(crate) enum Cause {
     Overloaded,
     /// The rate limit is reached, and it has said until when.
     RateLimited,
+}
+
+/// What the stall detector says of an engine that has not answered a probe. Each state has the [`Cause`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum EngineState {
+    Reading,
+    Silent,
+    /// It has the message for operators, which follows the name of the provider.
+    Stalled(String),
 }
 
 /// A pause that a request causes.
@@ -223,7 +222,7 @@ impl Cause {
 
     /// Whether only the stall detector ends the pause. The front of a server begins an answer also without its engine.
     fn is_stall(self) -> bool {
-        matches!(self, Self::Silent | Self::Stalled)
+        matches!(self, Self::Reading | Self::Silent | Self::Stalled)
     }
 }
 
@@ -266,7 +265,7 @@ impl Pause {
     fn state(&self, now: Instant) -> PauseState {
         match self.until > now {
             true if self.cause.excludes() => PauseState::Excluded,
-            true if self.cause == Cause::Error => PauseState::AfterError,
+            true if matches!(self.cause, Cause::Error | Cause::Reading) => PauseState::AfterError,
             true => PauseState::Paused,
             false => PauseState::Ready,
         }
@@ -358,44 +357,13 @@ impl HealthRecord {
         }
     }
 
-    /// The server has not survived its error with such a request.
-    pub(crate) fn confirm_breakdown(&self, wanted: &Wanted) {
+    /// Records whether the errors for which such requests are paused come from a broken server.
+    pub(crate) fn set_broken(&self, wanted: &Wanted, is_broken: bool) {
         for pause in self.state.lock().errors(wanted) {
-            pause.cause = Cause::Breakdown;
-        }
-    }
-
-    /// A request for `model` has had a broken stream or a slow error.
-    pub(crate) fn extend_streak(&self, model: &str, try_id: u64) {
-        use FailureStreak::{Once, Repeated, SeveralRequests};
-        let streaks = &mut self.state.lock().streaks;
-        if streaks.len() >= MAX_PAUSES {
-            streaks.retain(|name, _| name == model);
-        }
-        let streak = match streaks.get(model) {
-            None => Once(try_id),
-            Some(Once(id) | Repeated(id)) if *id == try_id => Repeated(try_id),
-            Some(_) => SeveralRequests,
-        };
-        streaks.insert(model.to_owned(), streak);
-    }
-
-    /// Whether different requests for `model` have failed in a row.
-    pub(crate) fn keeps_failing(&self, model: &str) -> bool {
-        self.state.lock().streaks.get(model) == Some(&FailureStreak::SeveralRequests)
-    }
-
-    /// Whether this request has failed twice in a row, and no other one.
-    pub(crate) fn has_failed_twice(&self, request: &ModelRequest) -> bool {
-        let repeated = FailureStreak::Repeated(request.try_id());
-        self.state.lock().streaks.values().any(|it| *it == repeated)
-    }
-
-    /// The server has completed the answer to such a request.
-    pub(crate) fn completed(&self, wanted: &Wanted) {
-        if wanted.api.runs_model() {
-            let streaks = &mut self.state.lock().streaks;
-            streaks.retain(|name, _| !names::is_same(name, &wanted.model));
+            pause.cause = match is_broken {
+                true => Cause::Breakdown,
+                false => Cause::Error,
+            };
         }
     }
 
@@ -523,22 +491,22 @@ impl HealthRecord {
         1
     }
 
-    /// Takes what the stall detector says: which requests need the silent engine, and a reason if that counts as stalled. `None` if the
-    /// engine works. Returns whether that is news.
+    /// Takes what the stall detector says: which requests need the silent engine, and its state. `None` if the engine works. Returns
+    /// whether that is news.
     pub(crate) fn set_stall(
         &self,
-        finding: Option<(PauseScope, Option<String>)>,
+        finding: Option<(PauseScope, EngineState)>,
         now: Instant,
     ) -> bool {
-        let new = finding.map(|(scope, reason)| {
-            let cause = if reason.is_some() {
-                Cause::Stalled
-            } else {
-                Cause::Silent
+        let new = finding.map(|(scope, state)| {
+            let (cause, reason) = match state {
+                EngineState::Reading => (Cause::Reading, String::new()),
+                EngineState::Silent => (Cause::Silent, String::new()),
+                EngineState::Stalled(reason) => (Cause::Stalled, reason),
             };
             let lasts = UNTIL_LIFTED;
             Pause {
-                reason: reason.unwrap_or_default(),
+                reason,
                 ..Pause::new(
                     NewPause {
                         scope,
@@ -868,7 +836,8 @@ mod tests {
     #[test]
     fn only_the_detector_ends_a_stall() {
         let (record, now) = (HealthRecord::default(), Instant::now());
-        let stall = Some((PauseScope::default(), Some("has stalled".to_owned())));
+        let state = EngineState::Stalled("has stalled".to_owned());
+        let stall = Some((PauseScope::default(), state));
         assert!(record.set_stall(stall.clone(), now) && !record.set_stall(stall, now + SECOND));
         record.answered(&wanted("m", 1), now);
         record.reached();

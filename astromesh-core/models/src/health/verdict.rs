@@ -17,11 +17,15 @@ pub(crate) const FAILURE: Duration = Duration::from_secs(5);
 /// The same after an error, which may be about the request.
 const ERROR: Duration = Duration::from_secs(1);
 
+/// A queue grows in front of a server whose errors take longer. A quicker error costs the next request little, and is often a rejection of
+/// bad input.
+const SLOW_ERROR: Duration = Duration::from_secs(1);
+
 /// What follows from a [`NoAnswerKind`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) next: NextStep,
-    /// Later requests that go elsewhere first.
+    /// Later requests that go elsewhere first. A [`Cause::Breakdown`] is only a suspicion here.
     pub(crate) pause: Option<NewPause>,
     /// How the provider counts it.
     pub(crate) outcome: CallOutcome,
@@ -77,7 +81,7 @@ pub(crate) enum NextStep {
     WithRoom,
     /// The next server that offers the API gets the request.
     NextWithApi,
-    /// The server has taken the request and failed. The next one gets it if its [`FailedRuns`](astromesh_router::FailedRuns) allow that.
+    /// The server has taken the request and failed. The next one gets it if its [`RunLedger`](astromesh_router::RunLedger) allows that.
     Limited,
     /// No other server gets the request: it would take as long there.
     Late,
@@ -218,6 +222,9 @@ impl Verdict {
                 pause(&same, Cause::Breakdown, ERROR),
                 Failed,
             ),
+            (500, _) if took > SLOW_ERROR => {
+                (failed_run, pause(&same, Cause::Breakdown, ERROR), Failed)
+            }
             // Ollama and llama.cpp answer so for bad requests, too.
             (500, _) => (failed_run, pause(&same, Cause::Error, ERROR), Failed),
             (502.., _) => (failed_run, pause(&same, Cause::Failure, ERROR), Failed),

@@ -174,6 +174,7 @@ impl hyper::body::Body for AnswerBody {
                     .long_pause
                     .get_or_insert_with(|| give_up(open, this.limit, this.local.clone(), start));
                 let reason = ready!(pause.as_mut().poll(context));
+                open.is_given_up = true;
                 Some(Err(reason))
             }
         };

@@ -1,9 +1,11 @@
 //! A request that a server has. It holds its slot, and reports how the answer goes to the health record, to stall detection and to the prefills.
 
+use crate::endpoint::no_answer::NoAnswer;
 use crate::health::give_up::HasOtherServer;
 use crate::health::record::{Cause, NewPause, PauseState, announce_pause};
 use crate::health::verdict::{self, NextStep, Verdict};
 use crate::provider::Provider;
+use crate::provider::breakdown_probe::BreakdownProbe;
 use crate::provider::prefill::Prefill;
 use crate::request::Wanted;
 use crate::request::continuation::has_tool_call;
@@ -15,12 +17,7 @@ use astromesh_core::model_api::model_servers::Product;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use maia::selector::Changes;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// A queue grows in front of a server whose errors take longer. A quicker error costs the next request little, and is often a rejection of
-/// bad input.
-const SLOW_ERROR: Duration = Duration::from_secs(1);
 
 /// An open request. If it is dropped, the client has left.
 pub(crate) struct OpenRequest {
@@ -38,6 +35,10 @@ pub(crate) struct OpenRequest {
     pub(crate) try_id: u64,
     /// Whether it takes the place of a stream that has failed.
     pub(crate) is_failover: bool,
+    /// `None` if no probe can follow its failure.
+    pub(super) probe: Option<BreakdownProbe>,
+    /// Whether this node has stopped to wait for the rest of the answer.
+    pub(super) is_given_up: bool,
     /// Keeps the server busy for its health checks.
     pub(crate) start: Arc<Instant>,
     /// `None` if it needs none.
@@ -96,7 +97,10 @@ impl OpenRequest {
             AnswerOutcome::Abandoned => {}
             AnswerOutcome::Complete => {
                 self.answered();
-                self.provider.health.record.completed(&self.wanted);
+                if self.wanted.api.runs_model() {
+                    let breakdowns = &self.provider.health.breakdowns;
+                    breakdowns.record_answer(&self.wanted.model);
+                }
                 if let Some(progress) = self.progress.take() {
                     progress.finished();
                 }
@@ -125,56 +129,87 @@ impl OpenRequest {
         }
     }
 
-    /// Counts a broken stream or a slow error, and returns the cause of the pause. The failover of a bad request fails too,
-    /// and says nothing new about the server.
-    fn count_failed_run(&self) -> Cause {
-        let (record, model) = (&self.provider.health.record, &self.wanted.model);
-        if !self.is_failover {
-            record.extend_streak(model, self.try_id);
+    /// Sends the next requests elsewhere first.
+    fn pause(&self, pause: NewPause, reason: &str) {
+        let lasts = pause.lasts;
+        self.provider.health.pause(pause, reason.to_owned());
+        announce_pause(&self.changes, lasts);
+    }
+
+    /// The same after a failure that may come from the request or from a broken server. `subject` is that of its error.
+    fn suspect_breakdown(
+        &mut self,
+        mut pause: NewPause,
+        reason: &str,
+        subject: Option<ErrorSubject>,
+    ) {
+        // The failover of a bad request fails too, and says nothing new about the server.
+        let try_id = (!self.is_failover).then_some(self.try_id);
+        let (breakdowns, can_probe) = (&self.provider.health.breakdowns, self.can_probe());
+        let judgement = breakdowns.record_failure(&self.wanted.model, try_id, can_probe);
+        pause.cause = match judgement.is_broken {
+            true => Cause::Breakdown,
+            false => Cause::Error,
+        };
+        let scope = pause.scope.clone();
+        self.pause(pause, reason);
+        if judgement.needs_probe
+            && let Some(mut probe) = self.probe.take()
+        {
+            if subject == Some(ErrorSubject::Loading) {
+                // They may be the reason, as a large `num_ctx` is.
+                probe.runner_fields = None;
+            }
+            let (provider, wanted) = (Arc::clone(&self.provider), Arc::clone(&self.wanted));
+            tokio::spawn(probe.run(provider, wanted, scope, self.slot.take()));
         }
-        if record.keeps_failing(model) {
-            Cause::Breakdown
-        } else {
-            Cause::Error
-        }
+    }
+
+    /// A server that is known to be down needs no probe.
+    fn can_probe(&self) -> bool {
+        self.probe.is_some() && self.provider.health.record.outage(&self.wanted).is_none()
     }
 
     /// The answer has ended early. The next requests for the model go elsewhere first, by each API: the rest may be asked for by another.
     fn broke_off(&mut self, outcome: &AnswerOutcome) {
+        const REASON: &str = "broke off an answer";
         (self.is_over, self.progress) = (true, None);
-        let by_count = self.count_failed_run();
-        let cause = match outcome.subject() {
-            None | Some(ErrorSubject::DeadGpu | ErrorSubject::Loading) => Cause::Breakdown,
-            Some(_) => by_count,
-        };
-        let pause = NewPause::of_model(&self.wanted, cause, verdict::FAILURE);
-        self.provider
-            .health
-            .pause(pause, "broke off an answer".to_owned());
+        let pause = NewPause::of_model(&self.wanted, Cause::Breakdown, verdict::FAILURE);
+        // A timeout is the only sign of a hung server with one slot, and a probe would wait as long again.
+        if self.is_given_up || outcome.subject() == Some(ErrorSubject::DeadGpu) {
+            self.pause(pause, REASON);
+        } else {
+            self.suspect_breakdown(pause, REASON, outcome.subject());
+        }
         // The request for the rest may come here too, and must not count this crash again.
         self.provider.health.record.set_crashed(&self.wanted, true);
-        announce_pause(&self.changes, verdict::FAILURE);
     }
 
-    /// The model has not answered. If that is a failure, people are told the reason.
-    pub(crate) fn failed(mut self, verdict: &Verdict, reason: &str) {
+    /// The model has not answered. If that is a failure, people are told the reason. Returns the slot, unless a probe has it.
+    pub(crate) fn failed(mut self, verdict: &Verdict, no_answer: &NoAnswer) -> Option<Slot> {
         self.is_over = true;
         if verdict.next != NextStep::Late {
             // The server has ended the request itself.
             self.progress = None;
         }
         let is_busy = || self.provider.health.record.has_answered_since(*self.start);
-        if let Some(pause) = &verdict.pause
+        if let Some(pause) = verdict.pause.clone()
             && !(verdict.next == NextStep::Late && is_busy())
         {
-            let reason = if verdict.is_failure() { reason } else { "" };
-            let mut counted = pause.clone();
-            if pause.cause == Cause::Error && self.start.elapsed() > SLOW_ERROR {
-                counted.cause = self.count_failed_run();
+            let reason = match verdict.is_failure() {
+                true => no_answer.reason.as_str(),
+                false => "",
+            };
+            // Without a probe, the next requests wait a moment after a closed connection or a 502, because the server may be restarting.
+            let is_cut = pause.cause == Cause::Failure
+                && matches!(verdict.next, NextStep::Limited | NextStep::Acted);
+            if pause.cause == Cause::Breakdown || is_cut && self.can_probe() {
+                self.suspect_breakdown(pause, reason, no_answer.subject());
+            } else {
+                self.pause(pause, reason);
             }
-            self.provider.health.pause(counted, reason.to_owned());
-            announce_pause(&self.changes, pause.lasts);
         }
+        self.slot.take()
     }
 }
 

@@ -10,6 +10,7 @@ use crate::health::verdict::{CallFacts, CallOutcome, NextStep, Verdict};
 use crate::names::NameMatch;
 use crate::provider::Provider;
 use crate::provider::answer_body::AnswerBody;
+use crate::provider::breakdown_probe::BreakdownProbe;
 use crate::provider::open_request::OpenRequest;
 use crate::provider::prompts::SentPrompt;
 use crate::request::Wanted;
@@ -34,6 +35,8 @@ pub(crate) struct Claim<'a> {
     pub(crate) slot: &'a mut Option<Slot>,
     /// Whether its prompt is hashed and remembered.
     pub(crate) remembers_prompt: bool,
+    /// Whether a paid service of this node gets the requests for the model if this server is broken.
+    pub(crate) has_paid_fallback: bool,
     pub(crate) in_flight: RequestGuard,
     pub(crate) has_other_server: HasOtherServer,
 }
@@ -111,6 +114,8 @@ impl Provider {
             self.record_loading(&wanted);
         }
         let may_wait = must_load || self.may_queue(&wanted.model);
+        let can_probe =
+            claim.has_paid_fallback && request.api.text().is_some() && self.stalls.may_be_probed();
         let mut open = OpenRequest {
             prefill: None,
             provider: Arc::clone(self),
@@ -121,6 +126,11 @@ impl Provider {
             changes: client.changes.clone(),
             try_id,
             is_failover: request.is_failover(),
+            probe: can_probe.then(|| BreakdownProbe {
+                client: client.clone(),
+                runner_fields: request.runner_fields.clone(),
+            }),
+            is_given_up: false,
             start: self.health.busy.begin(now),
             slot: claim.slot.take(),
             is_over: false,
@@ -172,8 +182,7 @@ impl Provider {
                 let verdict = Verdict::of(&no_answer.kind, request, facts);
                 self.counters.count(verdict.outcome.name());
                 end_run(run, headers, &no_answer, &verdict);
-                *claim.slot = open.slot.take();
-                open.failed(&verdict, &no_answer.reason);
+                *claim.slot = open.failed(&verdict, &no_answer);
                 Err((verdict.next, no_answer))
             }
         }
@@ -198,6 +207,7 @@ impl Provider {
             return Some(NoAnswer::new(NoAnswerKind::LacksApi, ""));
         }
         if let Some(reason) = self.health.stall(wanted, has_other_server) {
+            self.stalls.record_refusal();
             return Some(NoAnswer::new(NoAnswerKind::Unavailable, reason));
         }
         let (cause, left) = self.health.record.exclusion(wanted, now)?;

@@ -204,7 +204,7 @@ impl Providers {
         };
         let is_new_here = !provider.health.record.has_left(request, now);
         let may_be_own_error = fit.pause == PauseState::AfterError
-            && (request.is_failover() || provider.health.record.has_failed_twice(request));
+            && (request.is_failover() || provider.health.breakdowns.has_failed(request));
         if !is_new_here || may_be_own_error {
             fit.pause = PauseState::Paused;
         }
@@ -279,6 +279,18 @@ impl Providers {
             other.name() != provider.name()
                 && other.endpoint.uses_tls() == provider.endpoint.uses_tls()
         })
+    }
+
+    /// Whether a paid service comes after `provider` for the model of a request. It may get other clients' requests, also if it cannot
+    /// get this one.
+    fn has_paid_fallback(&self, provider: &Provider, wanted: &Wanted, worst: NameMatch) -> bool {
+        let is_paid = |it: &Arc<Provider>| it.endpoint.uses_tls();
+        if provider.endpoint.uses_tls() || !self.providers.iter().any(is_paid) {
+            return false;
+        }
+        let chat = Wanted::chat(&wanted.model);
+        self.fitting(&chat, worst)
+            .any(|(_, fit)| fit.is_paid_fallback())
     }
 
     /// Whether another server than the provider `name` lists the model of a request, and is ready for it.

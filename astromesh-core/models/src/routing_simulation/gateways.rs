@@ -96,7 +96,7 @@ impl Simulation {
         let mut model_use = self.usage.begin(client, &request.model);
         let (admission, all) = (Admission::Queue, Arc::clone(gateway));
         let lifecycle = &astromesh_mesh::Lifecycle::default();
-        let runs = &mut astromesh_router::FailedRuns::default();
+        let ledger = &astromesh_router::RunLedger::default();
         let answer = gateway.forward(
             &request,
             DispatchOptions {
@@ -104,7 +104,7 @@ impl Simulation {
                 worst,
                 admission,
                 queued: Duration::ZERO,
-                runs,
+                ledger,
                 recorder: None,
                 lifecycle,
                 is_in_mesh: false,
@@ -131,8 +131,9 @@ impl Simulation {
         let start = Instant::now();
         let check = async |(gateway, place): (&Providers, usize)| loop {
             let (provider, is_busy) = gateway.checks().nth(place).expect("it is one of them");
-            provider.review_slots(|wanted| gateway.has_other_server(provider.name(), wanted));
-            if provider.stalls.check_progress(&gateway.client)
+            let has_other = |wanted: &_| gateway.has_other_server(provider.name(), wanted);
+            provider.review_slots(has_other);
+            if provider.stalls.check_progress(&gateway.client, has_other)
                 && (provider.status().trouble).is_some_and(|it| it.starts_with("has stalled"))
             {
                 (self.alarms.lock().entry(place)).or_insert_with(|| start.elapsed());

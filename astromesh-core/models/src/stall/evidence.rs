@@ -62,8 +62,47 @@ pub(super) struct Suspicion {
     pub(super) probed: Progress,
     /// From then on, new requests go to other servers first.
     pub(super) avoid_at: Instant,
+    /// Until then, the server may be reading prompts, and no request goes to a fallback for its silence.
+    pub(super) prefills_end: Instant,
     /// From then on, the server counts as stalled. `None` if the open requests may keep the probe waiting for any time.
     pub(super) stall_at: Option<Instant>,
+    /// Whether [`judge_departures`] has raised it.
+    pub(super) follows_departures: bool,
+}
+
+/// The probe that is due for an idle server whose last two clients have left it in silence. One is no evidence, because tool calls and
+/// whole answers are silent too.
+///
+/// Other programs may be using the server, so it never counts as stalled for this: no request is cancelled or refused.
+pub(super) fn judge_departures(
+    abandoned: &[Progress],
+    experience: &Experience,
+    now: Instant,
+) -> Option<Suspicion> {
+    let [.., first, second] = abandoned else {
+        return None;
+    };
+    let is_unexplained = |request: &Progress| {
+        let mut tolerated = experience.timeout();
+        if request.last_token().is_none() {
+            // An autocomplete gives up a long prompt again and again, and would lose its cache to the probe.
+            tolerated = tolerated.max(experience.longest_prefill(request.prompt_tokens));
+        }
+        let is_loaded = !request.may_load || request.last_token().is_some();
+        is_loaded && request.left_after >= tolerated
+    };
+    let is_due = is_unexplained(first)
+        && is_unexplained(second)
+        && second.wanted.api.text().is_some()
+        && names::is_same(&first.wanted.model, &second.wanted.model);
+    is_due.then(|| Suspicion {
+        probed: second.clone(),
+        // The next question must not take the slot.
+        avoid_at: now,
+        prefills_end: now + experience.timeout(),
+        stall_at: None,
+        follows_departures: true,
+    })
 }
 
 impl Silence<'_> {
@@ -104,7 +143,9 @@ impl Silence<'_> {
         Some(Suspicion {
             probed: probed.clone(),
             avoid_at: now + timeout,
+            prefills_end,
             stall_at: patience.map(|patience| (now + patience).max(prefills_end + timeout)),
+            follows_departures: false,
         })
     }
 

@@ -1,10 +1,11 @@
-//! The request for one token that finds out whether the engine of a silent server works.
+//! The short request that finds out whether the engine of a server works.
 
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
 use crate::endpoint::no_answer::NoAnswerKind;
 use crate::request::Wanted;
-use crate::stall::progress::Progress;
+use crate::stall::evidence::DOUBTFUL_TIMEOUT;
+use crate::stall::runner_expiry::RunnerExpiry;
 use astromesh_core::http::read_bounded;
 use astromesh_core::model_api::row::Probe;
 use hyper::body::Bytes;
@@ -21,11 +22,23 @@ const LAST_RENEWAL: Duration = Duration::from_secs(240);
 
 const MAX_ANSWER_BYTES: usize = 64 * 1_024;
 
-/// A request for one token with the API, the model and the options of an open request. Ollama would load the model anew for other
-/// options. Without `keep_alive`, it keeps the time that a client has set.
-pub(crate) fn probe_request(endpoint: &Endpoint, probed: &Progress) -> Request<Bytes> {
-    let wanted = &probed.wanted;
-    let body = body(wanted, probed.runner_fields.as_deref());
+/// The fields that limit the tokens of a probe to one. Responses allows no lower limit than 16.
+const TOKEN_LIMITS: [&str; 3] = ["/max_tokens", "/n_predict", "/options/num_predict"];
+
+/// A request for so many `tokens` with the API, the model and the `runner_fields` of a client's request. Ollama would load the model anew
+/// for other options. Without `keep_alive`, it keeps the time that a client has set.
+pub(crate) fn probe_request(
+    endpoint: &Endpoint,
+    wanted: &Wanted,
+    runner_fields: Option<&Value>,
+    tokens: u32,
+) -> Request<Bytes> {
+    let mut body = body(wanted, runner_fields);
+    for field in TOKEN_LIMITS {
+        if let Some(limit) = body.pointer_mut(field) {
+            *limit = tokens.into();
+        }
+    }
     let mut request = Request::new(Bytes::from(body.to_string()));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = endpoint.uri(probe_of(wanted).path, None);
@@ -57,8 +70,12 @@ fn body(wanted: &Wanted, runner_fields: Option<&Value>) -> Value {
 }
 
 /// Returns when the server reacts to the probe. An error or a closed connection is a reaction, too: a server that fails does not hang, and
-/// other rules deal with it.
-pub(crate) async fn wait_for_reaction(client: ProviderClient, probe: Request<Bytes>) {
+/// other rules deal with it. Only an Ollama server has an `expiry`.
+pub(super) async fn wait_for_reaction(
+    client: ProviderClient,
+    probe: Request<Bytes>,
+    expiry: Option<RunnerExpiry>,
+) {
     let start = Instant::now();
     loop {
         let reacts = async {
@@ -77,6 +94,11 @@ pub(crate) async fn wait_for_reaction(client: ProviderClient, probe: Request<Byt
             Ok(true) => return,
             Ok(false) => sleep(Duration::from_secs(1)).await,
             Err(_) => {}
+        }
+        if let Some(expiry) = &expiry
+            && start.elapsed() >= DOUBTFUL_TIMEOUT
+        {
+            expiry.wait(&client).await;
         }
     }
 }

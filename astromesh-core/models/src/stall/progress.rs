@@ -23,6 +23,9 @@ const LETTERS_PER_TOKEN: usize = 4;
 /// The tokens of a longer body are estimated from so many of its bytes.
 const SAMPLE_BYTES: usize = 1_024;
 
+/// A client that leaves a flowing stream after this silence may have met a hang.
+const NOTABLE_SILENCE: Duration = Duration::from_secs(5);
+
 /// How long a server may need to notice that a client has left. llama.cpp looks once a second.
 const NOTICING: Duration = Duration::from_secs(2);
 
@@ -90,6 +93,8 @@ pub(crate) struct Progress {
     flow: Option<(Instant, Instant)>,
     /// Whether this node waits for the server. Otherwise it waits for the client to read.
     pub(super) is_awaited: bool,
+    /// How long the server had been silent about it when its client left.
+    pub(super) left_after: Duration,
 }
 
 /// Reports the progress of a request, which counts as open until this is dropped.
@@ -123,6 +128,7 @@ impl OpenRequests {
             first_part: None,
             flow: None,
             is_awaited: true,
+            left_after: Duration::ZERO,
         }));
         if requests.open.is_empty() {
             requests.busy_since = Some(now);
@@ -330,8 +336,14 @@ impl ProgressReporter {
 
     /// Nobody waits for the rest of the answer. The server notices that at its next token at the latest.
     pub(crate) fn abandoned(self) {
-        let progress = self.progress.lock().clone();
-        if progress.flow.is_some() && !progress.may_run_silently() {
+        let mut progress = self.progress.lock().clone();
+        if progress.is_awaited {
+            progress.left_after = progress.last_token().unwrap_or(progress.sent).elapsed();
+        }
+        if progress.flow.is_some()
+            && !progress.may_run_silently()
+            && progress.left_after < NOTABLE_SILENCE
+        {
             return;
         }
         let abandoned = &mut self.requests.0.lock().abandoned;

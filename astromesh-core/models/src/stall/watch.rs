@@ -5,14 +5,17 @@ use crate::catalog::Catalog;
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
 use crate::health::Health;
+use crate::health::record::EngineState;
 use crate::request::Wanted;
 use crate::slots::Slots;
 use crate::stall::evidence::Capacity;
 use crate::stall::probe::{probe_request, wait_for_reaction};
 use crate::stall::progress::{Progress, ProgressReporter};
+use crate::stall::runner_expiry::RunnerExpiry;
 use crate::stall::{Server, StallDetector};
-use astromesh_core::model_api::model_servers::{Queue, SlotSource};
+use astromesh_core::model_api::model_servers::{Product, Queue, SlotSource};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 /// The stall detection of one provider.
@@ -23,6 +26,8 @@ pub(crate) struct StallWatch {
     slots: Arc<Slots>,
     health: Arc<Health>,
     pub(crate) detector: StallDetector,
+    /// See [`RunnerExpiry::is_wanted`].
+    is_wanted: Arc<AtomicBool>,
 }
 
 impl StallWatch {
@@ -38,6 +43,7 @@ impl StallWatch {
             slots,
             health,
             detector: StallDetector::default(),
+            is_wanted: Arc::default(),
         }
     }
 
@@ -56,18 +62,38 @@ impl StallWatch {
         Some(self.detector.follow(request, wanted, may_load))
     }
 
-    /// Looks at the progress of the requests, and sends a probe if that is due. Returns whether other nodes should know of a change.
-    pub(crate) fn check_progress(&self, client: &ProviderClient) -> bool {
+    /// A request is refused because the server has stalled.
+    pub(crate) fn record_refusal(&self) {
+        self.is_wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// Looks at the progress of the requests, and sends a probe if that is due. `has_other` says whether another server is ready for a
+    /// request. Returns whether other nodes should know of a change.
+    pub(crate) fn check_progress(
+        &self,
+        client: &ProviderClient,
+        has_other: impl Fn(&Wanted) -> bool,
+    ) -> bool {
         let server = Server {
             name: self.endpoint.name(),
             has_one_engine: self.has_one_engine(),
         };
+        let is_ollama = || self.catalog.product() == Product::ollama();
         let probe = |probed: &Progress| {
-            wait_for_reaction(client.clone(), probe_request(&self.endpoint, probed))
+            let fields = probed.runner_fields.as_deref();
+            let probe = probe_request(&self.endpoint, &probed.wanted, fields, 1);
+            let expiry = is_ollama().then(|| RunnerExpiry {
+                endpoint: Arc::clone(&self.endpoint),
+                health: Arc::clone(&self.health),
+                is_wanted: Arc::clone(&self.is_wanted),
+            });
+            wait_for_reaction(client.clone(), probe, expiry)
         };
+        // Other servers have a free slot for a probe while a request hangs.
+        let has_spare = |model: &str| is_ollama() && has_other(&Wanted::chat(model));
         let finding = self
             .detector
-            .check(&server, |model| self.capacity(model), probe);
+            .check(&server, |model| self.capacity(model), has_spare, probe);
         if !self
             .health
             .record
@@ -77,8 +103,11 @@ impl StallWatch {
         }
         let name = self.endpoint.name();
         match finding {
-            Some((_, Some(reason))) => log::warn!("provider {name} {reason}"),
-            Some((_, None)) => log::info!(
+            Some((_, EngineState::Stalled(reason))) => log::warn!("provider {name} {reason}"),
+            Some((_, EngineState::Reading)) => log::info!(
+                "provider {name} sends no tokens, but may be reading a prompt: other servers come first, except for a fallback"
+            ),
+            Some((_, EngineState::Silent)) => log::info!(
                 "provider {name} sends no tokens: new requests go to other servers first"
             ),
             None => log::info!("provider {name} is no longer silent"),
@@ -87,7 +116,7 @@ impl StallWatch {
     }
 
     /// A probe costs money at a paid service. An unknown server with TLS in a private network may be a proxy for one.
-    fn may_be_probed(&self) -> bool {
+    pub(crate) fn may_be_probed(&self) -> bool {
         self.endpoint.is_private.get() == Some(&true)
             && (!self.endpoint.uses_tls() || !self.catalog.product().owners.is_empty())
     }

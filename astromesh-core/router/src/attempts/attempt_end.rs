@@ -1,7 +1,7 @@
 //! How an attempt has ended, and the retry policy: what follows from that.
 //!
 //! The next node is tried if the last one has run nothing: nothing was sent, or the node says so. If the outcome is unknown, the
-//! next node is tried only if the request may run twice, and `failed_runs` allows it.
+//! next node is tried only if the request may run twice, and its `run_ledger` allows it.
 
 use crate::request::rejection::Rejection;
 use crate::request::routed::{LostNode, Routed};

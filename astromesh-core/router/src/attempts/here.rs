@@ -58,7 +58,7 @@ impl<T: Target> Attempts<'_, T> {
         in_flight.permits = permits;
         let start = Instant::now();
         let admission = held.into_admission(slot);
-        let ran = target.run(request, admission, &mut self.failed_runs).await;
+        let ran = target.run(request, admission).await;
         let waited = start.elapsed();
         match ran {
             Ok(mut response) => {

@@ -11,8 +11,8 @@ use crate::request::headers::{self, NodeReport};
 use crate::request::outcome::Outcome;
 use crate::request::rejection::{Rejection, ran_nothing};
 use crate::request::routed::{LostNode, RouteOutcome, Routed};
+use crate::request::run_ledger::RunFailure;
 use crate::request::target::Target;
-use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, ConnectError, PooledConnection};
 use astromesh_telemetry::traces::{Span, SpanKind, TraceHeaders};
@@ -23,6 +23,7 @@ use maia::selector::Candidate;
 use maia::view::Status;
 use maia::{NodeId, Url};
 use std::time::Duration;
+use tokio::time::Instant;
 
 impl<T: Target> Attempts<'_, T> {
     /// Sends the request on an idle connection to the chosen node, or else on the first connection that opens.
@@ -129,7 +130,9 @@ impl<T: Target> Attempts<'_, T> {
         } = attempt;
         let headers = &mut self.request.head.headers;
         slot.write(headers);
-        self.failed_runs.write(headers);
+        if let Some(ledger) = self.job.ledger {
+            ledger.write(headers);
+        }
         if self.job.wants_tokens {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
@@ -159,6 +162,7 @@ impl<T: Target> Attempts<'_, T> {
                 })
                 && dispatcher.retries.try_retry()
         };
+        let start = Instant::now();
         let forwarded = forward(
             node.url(),
             connection,
@@ -188,16 +192,17 @@ impl<T: Target> Attempts<'_, T> {
             }
             Forwarded::Unknown(status, detail) => {
                 // The time may have passed in the queue of the node, which gives its model server the whole timeout afterwards.
-                let may_have_queued =
-                    slot == SlotRequest::Queue && job.service == Service::Inference;
-                if status == StatusCode::GATEWAY_TIMEOUT && may_have_queued {
+                if status == StatusCode::GATEWAY_TIMEOUT
+                    && slot == SlotRequest::Queue
+                    && target.has_answered_since(&id, start)
+                {
                     record.exempt_replica();
                 }
                 self.judge_no_response(node, record, status, detail).await
             }
             Forwarded::Moved(detail) => {
-                if self.runs_after_loss(&id).is_some() {
-                    self.failed_runs = self.failed_runs.plus_silence(&id);
+                if let Some(ledger) = self.ledger_for_loss(&id) {
+                    ledger.record_silence(&id);
                 }
                 self.end(&mut record, node.name(), Outcome::Silent);
                 let response = self.target.error(StatusCode::BAD_GATEWAY, detail);
@@ -264,7 +269,7 @@ impl<T: Target> Attempts<'_, T> {
             StatusCode::GATEWAY_TIMEOUT => Outcome::Timeout("no response in time"),
             _ => Outcome::RequestBrokeOff,
         };
-        let runs = self.runs_after_loss(node.id());
+        let ledger = self.ledger_for_loss(node.id());
         self.end(&mut record, node.name(), outcome);
         drop(record);
         let mut unknown = Routed::rejected(self.target.error(status, detail), RouteOutcome::Broken);
@@ -272,10 +277,10 @@ impl<T: Target> Attempts<'_, T> {
             return AttemptEnd::Responded(unknown);
         }
         unknown.lost = Some(LostNode::Closed(node.id().clone()));
-        if let Some(runs) = runs
+        if let Some(ledger) = ledger
             && self.has_died(node.id()).await
         {
-            self.failed_runs = runs;
+            ledger.record(RunFailure::Crash);
         }
         let has_moved = self.dispatcher.network.has_moved(node);
         if !self.may_run_twice() {
@@ -304,13 +309,14 @@ impl<T: Target> Attempts<'_, T> {
         if let (Some(slot), Some(active)) = (&record.window_slot, report.active) {
             slot.report_others(active.saturating_sub(node.load.sent_from_here()));
         }
-        let (runs_before, may_run_twice) = (self.failed_runs.clone(), self.may_run_twice());
-        self.failed_runs.take_report(&mut response, may_run_twice);
+        let ledger = self.job.ledger;
+        let has_failed =
+            ledger.is_some_and(|it| it.take_report(&mut response, self.may_run_twice()));
         if ran_nothing(&response) {
             let rejection = Box::new(Box::pin(Rejection::read(response)).await);
             let is_avoided = self.target.record_rejection(node.id(), &rejection);
             // If it has broken model servers, the request itself may be the reason.
-            if is_avoided || self.failed_runs != runs_before {
+            if is_avoided || has_failed {
                 record.exempt_replica();
             }
             self.end_rejected(&mut record, node.name(), &rejection);
@@ -322,7 +328,6 @@ impl<T: Target> Attempts<'_, T> {
             response: record.end_with(response, self.job),
             node: Some(node.id().clone()),
             lost: None,
-            failed_runs: self.failed_runs.clone(),
             // A node that forwards requests itself names the one that ran this one.
             ran_by: Some(report.ran_by.unwrap_or_else(name)),
             waited,

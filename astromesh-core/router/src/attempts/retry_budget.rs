@@ -7,7 +7,6 @@ use crate::attempts::open_connection::PATIENCE;
 use crate::health::health_check::HealthChecks;
 use crate::health::overload::LagMonitor;
 use crate::network::Network;
-use crate::request::failed_runs::FailedRuns;
 use crate::request::retry_log::RetryLog;
 use crate::request::routed::LostNode;
 use astromesh_core::http::{ConnectError, HttpError};
@@ -100,18 +99,7 @@ impl Retries {
         self.retry_budget.try_retry()
     }
 
-    /// Returns `runs` with one crash less, if that crash was only a pause and the request may then go on.
-    /// Waits until the silent node answers or is dead. A plain proxy would still be waiting for that node.
-    pub async fn without_pause(&self, runs: &FailedRuns) -> Option<FailedRuns> {
-        let node = runs.silent_node()?;
-        let proven = runs.without_silence();
-        if proven.end().is_none() && self.has_only_paused(node).await {
-            return Some(proven);
-        }
-        None
-    }
-
-    /// Whether a node that fell silent answers again. Waits until that is known.
+    /// Whether a node that fell silent answers again. Waits until that is known, as a plain proxy would still wait for that node.
     pub async fn has_only_paused(&self, node: &NodeId) -> bool {
         self.health.recovers(node).await
     }

@@ -113,6 +113,9 @@ impl<'a, S: Selector> Chooser<'a, S> {
         let (scheduler, job, target) = (self.scheduler, attempts.job, attempts.target);
         let request = request_info(job);
         let suits = |node: &mut Candidate<'_>| {
+            if job.only_node.is_some_and(|only| only != node.id()) {
+                return false;
+            }
             let is_other = job
                 .session
                 .as_ref()

@@ -1,6 +1,5 @@
 //! How a request has ended.
 
-use crate::request::failed_runs::FailedRuns;
 use astromesh_core::http::response::Response;
 use hyper::header::HeaderValue;
 use maia::NodeId;
@@ -67,8 +66,6 @@ pub struct Routed {
     pub node: Option<NodeId>,
     /// The node that had the request, if the connection broke before its response.
     pub lost: Option<LostNode>,
-    /// Its failures at model servers, including [the earlier ones](crate::Job::failed_runs).
-    pub failed_runs: FailedRuns,
     /// The name of the node that ran it.
     pub(crate) ran_by: Option<HeaderValue>,
     /// The time until the node that ran it began its response.
@@ -94,7 +91,6 @@ impl Routed {
             response,
             node: None,
             lost: None,
-            failed_runs: FailedRuns::default(),
             ran_by: None,
             waited: Duration::ZERO,
             outcome,

@@ -2,8 +2,8 @@
 //! whose answers can change while the request is on its way.
 
 use crate::request::admission::{Admission, SlotQueues};
-use crate::request::failed_runs::FailedRuns;
 use crate::request::rejection::{NotRun, Rejection};
+use crate::request::run_ledger::RunLedger;
 use astromesh_core::api::{SlotReservation, SlotTarget};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::Body;
@@ -16,6 +16,7 @@ use maia::selector::{BoundedAffinity, Candidate, ConcurrencyLimit, LowestCost, S
 use maia::view::Capability;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// What a reason against a member adds to its [preference](Candidate::preference). The lowest sum comes first.
 pub mod penalty {
@@ -63,8 +64,10 @@ pub struct Job<'a> {
     pub may_forward: bool,
     /// Whether it asks for the rest of an answer that broke off: a retry, and no new request.
     pub is_rest: bool,
-    /// Its earlier failures at model servers.
-    pub failed_runs: FailedRuns,
+    /// Limits its runs at model servers. Agents have their own limits.
+    pub ledger: Option<&'a RunLedger>,
+    /// The only other node that may get it, if there is such a restriction.
+    pub only_node: Option<&'a NodeId>,
 }
 
 /// The session of a request.
@@ -158,6 +161,12 @@ pub trait Ranking: Sync {
     /// The member had no free slot, so the request is back at this node.
     fn returned(&self) {}
 
+    /// Whether a member has answered another request since `start`. It was busy then, and a timeout may have passed in its queue.
+    fn has_answered_since(&self, member: &NodeId, start: Instant) -> bool {
+        let _ = (member, start);
+        false
+    }
+
     /// Records that another member could not run the request, and why. The next one is tried. Returns whether the target itself now
     /// avoids the member for a while. Otherwise a failure counts against the member, for requests of this kind.
     fn record_rejection(&self, member: &NodeId, rejection: &Rejection) -> bool {
@@ -180,12 +189,11 @@ pub trait LocalRunner: Sync {
     }
 
     /// Runs the request. After an error, the router tries another node. The request has the slots of its [limits](Job::limits), and
-    /// `admission` says how it gets that of a model server. Failures at model servers are added to `runs`.
+    /// `admission` says how it gets that of a model server.
     fn run(
         &self,
         request: Request<Body>,
         admission: Admission,
-        runs: &mut FailedRuns,
     ) -> impl Future<Output = Result<Response, NotRun>> + Send;
 }
 

@@ -30,12 +30,13 @@ async fn a_server_that_fails_everything_costs_few_runs_and_answers() {
                     (1, 5),
                 ),
                 ("cut", vec![stream(), Step::Cut], (1, 5)),
-                ("first event", trouble(Place::FirstEvent, GARBLED), (2, 5)),
-                ("text", trouble(Place::AfterText, GARBLED), (4, 3)),
-                ("tool call", trouble(Place::InToolCall, GARBLED), (2, 3)),
+                ("first event", trouble(Place::FirstEvent, GARBLED), (1, 5)),
+                ("text", trouble(Place::AfterText, GARBLED), (2, 4)),
+                ("tool call", trouble(Place::InToolCall, GARBLED), (1, 4)),
             ] {
                 let scene = Scene::start(layout, tls).await;
-                scene.own.set_trouble(trouble);
+                scene.own.set_trouble(trouble.clone());
+                scene.own.set_breakdown(Some(trouble));
                 if name == "failed check" {
                     scene.own.mock.respond_to_list_with(vec![answer(500, "")]);
                 }
@@ -96,14 +97,16 @@ async fn broken_streams_and_slow_errors_between_complete_answers_move_nobody() {
 async fn a_queue_does_not_wait_for_a_server_that_keeps_failing_slowly() {
     with_trusted_tls(async |tls| {
         for layout in LAYOUTS {
-            let scene = Scene::start(layout, tls).await;
-            scene
-                .own
-                .set_trouble(slowly(trouble(Place::Status, GARBLED)));
-            let got = ask_many(&scene.nodes[0], UNLUCKY, Form::Plain, 10).await;
-            assert_eq!(got, ["paid"; 10], "{layout:?}");
-            assert_eq!(scene.own.unlucky_runs(), 2, "{layout:?}");
-            scene.stop().await;
+            for (passes_probe, runs) in [(false, 1), (true, 8)] {
+                let scene = Scene::start(layout, tls).await;
+                let error = slowly(trouble(Place::Status, GARBLED));
+                scene.own.set_trouble(error.clone());
+                scene.own.set_breakdown((!passes_probe).then_some(error));
+                let got = ask_many(&scene.nodes[0], UNLUCKY, Form::Plain, 10).await;
+                assert_eq!(got, ["paid"; 10], "{layout:?}");
+                assert_eq!(scene.own.unlucky_runs(), runs, "{layout:?}");
+                scene.stop().await;
+            }
         }
     })
     .await;

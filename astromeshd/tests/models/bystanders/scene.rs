@@ -1,4 +1,4 @@
-//! Two servers that fail only unlucky requests, and the nodes in front of them.
+//! Two servers that fail unlucky requests or all of them, and the nodes in front of them.
 
 use crate::models::tls::authority_for;
 use crate::support::{CHAT, TestNode, open, settle};
@@ -27,7 +27,7 @@ pub(super) const WORK: Duration = Duration::from_millis(50);
 
 /// Runs `test` with the TLS of a paid service. Nodes read their trusted certificates from the
 /// environment, so the test starts again in a process of its own. It keeps its paused clock there.
-pub(super) async fn with_trusted_tls(test: impl AsyncFnOnce(&TlsAcceptor)) {
+pub(crate) async fn with_trusted_tls(test: impl AsyncFnOnce(&TlsAcceptor)) {
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     if let Some(trusted) = env::var_os(lab::CHILD_TEST) {
         let (authority, tls) = authority_for("127.0.0.1");
@@ -117,7 +117,11 @@ pub(super) enum Form {
 struct Model {
     name: &'static str,
     trouble: Mutex<Option<Vec<Step>>>,
+    /// What a broken server does with all other requests, also with a probe.
+    breakdown: Mutex<Option<Vec<Step>>>,
     unlucky_runs: AtomicUsize,
+    lucky_runs: AtomicUsize,
+    probes: AtomicUsize,
 }
 
 impl Responder for Model {
@@ -139,10 +143,30 @@ impl Responder for Model {
         if body.to_string().contains(UNLUCKY) {
             self.unlucky_runs.fetch_add(1, Ordering::Relaxed);
             steps = self.trouble.lock().unwrap().clone().unwrap_or(steps);
+        } else {
+            let is_probe = body["messages"][0]["content"] == "Hi";
+            let counter = if is_probe {
+                &self.probes
+            } else {
+                &self.lucky_runs
+            };
+            counter.fetch_add(1, Ordering::Relaxed);
+            match self.breakdown.lock().unwrap().clone() {
+                // What breaks a stream is an error in a whole answer.
+                Some(broken) if body["stream"] != true && is_stream(&broken) => {
+                    steps = vec![answer(500, r#"{"error":"the runner has stopped"}"#)];
+                }
+                Some(broken) => steps = broken,
+                None => {}
+            }
         }
         steps.insert(0, Step::Wait(WORK));
         steps
     }
+}
+
+fn is_stream(steps: &[Step]) -> bool {
+    matches!((steps.first(), stream()), (Some(Step::Say(first)), Step::Say(head)) if *first == head)
 }
 
 pub(super) struct Server {
@@ -176,7 +200,10 @@ impl Server {
         let model = Arc::new(Model {
             name,
             trouble: Mutex::default(),
+            breakdown: Mutex::default(),
             unlucky_runs: AtomicUsize::new(0),
+            lucky_runs: AtomicUsize::new(0),
+            probes: AtomicUsize::new(0),
         });
         mock.respond_by(model.clone());
         let url = format!("{scheme}://{}/v1", mock.address);
@@ -196,6 +223,19 @@ impl Server {
     /// Sets the response to unlucky requests.
     pub(super) fn set_trouble(&self, steps: Vec<Step>) {
         *self.model.trouble.lock().unwrap() = Some(steps);
+    }
+
+    /// Sets the response to all other requests. With `None`, the server answers them.
+    pub(super) fn set_breakdown(&self, steps: Option<Vec<Step>>) {
+        *self.model.breakdown.lock().unwrap() = steps;
+    }
+
+    pub(super) fn lucky_runs(&self) -> usize {
+        self.model.lucky_runs.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn probes(&self) -> usize {
+        self.model.probes.load(Ordering::Relaxed)
     }
 
     pub(super) fn unlucky_runs(&self) -> usize {

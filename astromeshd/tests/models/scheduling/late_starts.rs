@@ -100,3 +100,19 @@ async fn a_gateway_whose_limit_passes_in_a_queue_neither_ejects_nor_repeats() {
     let ejections = mesh.gateways[0].metric("astromesh_ejections_total").await;
     assert_eq!((ejections, mesh.arrivals().len()), (Some(0.0), 24));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_ejects_a_node_at_which_all_requests_time_out() {
+    let limits = "queued_requests: 0, node_first_byte_timeout: 2";
+    let servers = &[Server::Slots(6)][..];
+    let mesh = Mesh::start(1, limits, &[servers, servers]).await;
+    mesh.engine("a").set_token_gap(1_000 * TOKEN_GAP);
+    let requests = (0..100).map(async |number| {
+        sleep(Duration::from_millis(300 * number)).await;
+        let request = chat(&format!("job {number}"), 1, false);
+        send(&mesh.gateways[0], request).await.unwrap().status
+    });
+    let statuses = join_all(requests).await;
+    let failed = statuses.iter().filter(|status| **status != 200).count();
+    assert!((1..=7).contains(&failed), "{failed} requests have failed");
+}

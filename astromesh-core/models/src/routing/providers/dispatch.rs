@@ -19,7 +19,8 @@ use astromesh_core::http::response::Response;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_mesh::{Lifecycle, QUEUES_CLOSED};
 use astromesh_router::{
-    Admission, FailedRuns, Rejection, RunFailure, add_queue_time, candidate_costs, log_decision,
+    Admission, Rejection, RunFailure, RunLedger, RunLimit, add_queue_time, candidate_costs,
+    log_decision,
 };
 use astromesh_telemetry::requests::Recorder;
 use astromesh_telemetry::usage::ModelUse;
@@ -54,8 +55,8 @@ pub(crate) struct DispatchOptions<'a> {
     pub(crate) admission: Admission,
     /// How long it has waited for providers that were replaced since.
     pub(crate) queued: Duration,
-    /// Those of all nodes so far. The failures of these providers are added.
-    pub(crate) runs: &'a mut FailedRuns,
+    /// It has the failures of all nodes so far, and gets those of these providers.
+    pub(crate) ledger: &'a RunLedger,
     /// The record of the request, if it has one on this node.
     pub(crate) recorder: Option<&'a Recorder>,
     /// Says when no request may wait any longer.
@@ -202,8 +203,7 @@ impl<'a> Dispatch<'a> {
         } = self.choices;
         let mut may_await_lists = true;
         let mut is_first_choice = true;
-        let runs_before = self.options.runs.clone();
-        while !self.options.runs.has_ended_since(&runs_before) {
+        while self.options.ledger.limit().is_none() {
             let available = self.choices.available();
             let Some(server) = self.selector.select(&request.info(), &available, &mut rng) else {
                 // Just after a start or a reload, a server may have the model without having said so.
@@ -452,6 +452,7 @@ impl<'a> Dispatch<'a> {
             slot: &mut slot,
             // With one server and no mesh, nothing depends on the cache.
             remembers_prompt: self.options.is_in_mesh || has_others,
+            has_paid_fallback: providers.has_paid_fallback(provider, wanted, worst),
             in_flight: server.load.begin(),
             has_other_server: Arc::clone(&self.options.has_other_server),
         };
@@ -529,13 +530,16 @@ impl<'a> Dispatch<'a> {
         {
             providers.excuse_errors(wanted);
         }
-        let runs = &mut *self.options.runs;
-        if let Some(failure) = failure {
-            *runs = runs.plus(failure);
-            runs.has_used_fallback |= providers.is_fallback(&attempt.provider, self.choices.worst);
+        let ledger = self.options.ledger;
+        match failure {
+            Some(failure) if providers.is_fallback(&attempt.provider, self.choices.worst) => {
+                ledger.record_at_fallback(failure);
+            }
+            Some(failure) => ledger.record(failure),
+            None => {}
         }
         // At the limit for errors, the client gets the same as if no server were left.
-        if failure.is_none() || matches!(runs.end(), None | Some(RunFailure::Error)) {
+        if !ledger.limit().is_some_and(RunLimit::forbids_retry) {
             self.failed.add(attempt);
             return None;
         }

@@ -1,0 +1,88 @@
+//! The short request by which a node finds out whether a server that has failed is broken. [`Breakdowns`](crate::health::breakdowns) says
+//! when one is due.
+
+use crate::endpoint::client::ProviderClient;
+use crate::endpoint::hold::hold;
+use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
+use crate::health::record::{Cause, NewPause, announce_pause};
+use crate::health::verdict;
+use crate::provider::Provider;
+use crate::request::Wanted;
+use crate::slots::Slot;
+use crate::stall::probe::probe_request;
+use astromesh_core::api::{AttemptOutcome, PauseScope};
+use astromesh_core::model_api::answer_reader::TextAnswer;
+use astromesh_core::model_api::server_error::ErrorSubject;
+use serde_json::Value;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// The first token comes from reading the prompt, and shows nothing about the steps after it.
+const TOKENS: u32 = 16;
+
+/// What a probe needs of the request that has failed.
+pub(super) struct BreakdownProbe {
+    pub(super) client: ProviderClient,
+    pub(super) runner_fields: Option<Arc<Value>>,
+}
+
+impl BreakdownProbe {
+    /// Sends the probe, and pauses the requests of this `scope` if it fails. It has the `slot` of the failed request, and so comes before
+    /// the waiting ones.
+    pub(super) async fn run(
+        self,
+        provider: Arc<Provider>,
+        wanted: Arc<Wanted>,
+        scope: PauseScope,
+        slot: Option<Slot>,
+    ) {
+        let (health, name) = (&provider.health, provider.name());
+        log::debug!("provider {name} has failed a request, and gets a probe");
+        let start = health.busy.begin(Instant::now());
+        let failure = tokio::select! {
+            biased;
+            // The probe would load the model again on a machine that its user needs.
+            _ = self.client.halt.begun() => None,
+            answer = self.ask(&provider, &wanted) => answer.err(),
+        };
+        let is_busy = health.record.has_answered_since(*start);
+        let failure = failure.filter(|failure| shows_breakdown(failure, is_busy));
+        let is_broken = health
+            .breakdowns
+            .record_probe(&wanted.model, failure.is_some());
+        if let Some(failure) = failure {
+            let pause = NewPause {
+                scope,
+                cause: Cause::Breakdown,
+                lasts: verdict::FAILURE,
+            };
+            health.pause(pause, failure.reason);
+            health.record.confirm_error(&wanted);
+        } else if !is_broken {
+            health.record.set_broken(&wanted, false);
+        }
+        announce_pause(&self.client.changes, verdict::FAILURE);
+        drop(slot);
+    }
+
+    async fn ask(&self, provider: &Provider, wanted: &Wanted) -> Result<(), NoAnswer> {
+        let (endpoint, text) = (&provider.endpoint, TextAnswer::of(wanted.api));
+        let probe = probe_request(endpoint, wanted, self.runner_fields.as_deref(), TOKENS);
+        let response = self.client.send(probe, true).await?;
+        let response = hold(endpoint, response, text, provider.catalog.product()).await?;
+        if !response.status().is_success() {
+            return Err(endpoint.read_error(&self.client, response).await);
+        }
+        Ok(())
+    }
+}
+
+/// A server that refuses the probe works. So does one that `is_busy` with other requests, which may take its time or fill its context.
+fn shows_breakdown(failure: &NoAnswer, is_busy: bool) -> bool {
+    match failure.subject() {
+        Some(ErrorSubject::Loading) => true,
+        Some(ErrorSubject::Size(_)) => false,
+        _ if matches!(failure.kind, NoAnswerKind::Late) => !is_busy,
+        _ => failure.outcome() != AttemptOutcome::Refused,
+    }
+}

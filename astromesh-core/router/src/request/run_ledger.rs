@@ -1,0 +1,294 @@
+//! How often a request to a model may run. Each request has one ledger: all its attempts, failovers and wake-ups write to it, and it alone
+//! says whether the request goes on.
+//!
+//! A request can crash its server, or the whole machine, and would do that wherever it is sent. So it ends at the second crash. An error
+//! that the server survives often depends on the sampled text, such as a tool call that cannot be parsed. It has a higher limit, which
+//! only saves work.
+//!
+//! At a limit, one last attempt is left, which can crash no further server of the mesh. It goes to a fallback provider, or else to a node
+//! that has counted as crashed only because it fell silent: a frozen machine looks like a link that pauses.
+
+use astromesh_core::api::{BROKEN_HEADER, FAILED_RUNS_HEADER, FALLBACK_HEADER};
+use astromesh_core::http::response::Response;
+use hyper::StatusCode;
+use hyper::header::{HeaderMap, HeaderValue};
+use maia::NodeId;
+use parking_lot::Mutex;
+use std::fmt;
+use std::sync::Arc;
+
+/// One crash is most often the fault of the server, and two are most often the fault of the request.
+const MAX_CRASHES: u8 = 2;
+
+/// Nobody has checked the server of a broken stream, so each may have crashed.
+const MAX_BREAKS: u8 = 2;
+
+/// Without this limit, a bad request would run on each server of a large mesh.
+const MAX_FAILURES: u8 = 4;
+
+/// How a model server has failed a request that it had taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunFailure {
+    /// The server has survived it.
+    Error,
+    /// The server or its node has died, has stalled, or has ended the answer early.
+    Crash,
+    /// The answer has not begun in time, and would take as long at another server.
+    Timeout,
+    /// Tools of the request may have acted.
+    Acted,
+}
+
+/// How a server has ended a stream before its answer was complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamBreak {
+    /// It has refused the request before it ran.
+    Refusal,
+    /// It has reported an error, which it may have survived.
+    ErrorEvent,
+    /// In any other way.
+    Crash,
+}
+
+/// Why no further server gets a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunLimit {
+    /// It has had a [timeout](RunFailure::Timeout), or [may have acted](RunFailure::Acted).
+    Final,
+    /// Too many servers have crashed.
+    Crashes,
+    /// Too many streams have broken off.
+    Breaks,
+    /// Too many runs have failed.
+    Failures,
+}
+
+impl RunLimit {
+    /// Whether the client must not send the request again. After errors that the servers have survived, that may well succeed.
+    pub fn forbids_retry(self) -> bool {
+        self != Self::Failures
+    }
+}
+
+impl fmt::Display for RunLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Final => "this request has timed out or may have acted, and is not sent again",
+            Self::Breaks => "the next server broke off as well",
+            Self::Crashes | Self::Failures => "other servers have failed this request too",
+        })
+    }
+}
+
+/// The failed runs of one request, on all nodes, since its text last advanced. Clones write to the same ledger.
+#[derive(Clone, Debug, Default)]
+pub struct RunLedger(Arc<Mutex<Entries>>);
+
+#[derive(Clone, Debug, Default)]
+struct Entries {
+    failures: u8,
+    /// How many of the failures were crashes.
+    crashes: u8,
+    /// Other nodes do not learn this number.
+    breaks: u8,
+    is_final: bool,
+    /// The node whose silence is one of the crashes. Other nodes do not learn it.
+    silent_node: Option<NodeId>,
+    has_used_fallback: bool,
+    last_attempt: LastAttempt,
+}
+
+/// The state of the one attempt beyond the limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum LastAttempt {
+    #[default]
+    Unused,
+    /// It has begun, and still has to find its server.
+    Open,
+    Used,
+}
+
+impl Entries {
+    fn add(&mut self, failure: RunFailure) {
+        self.failures = self.failures.saturating_add(1);
+        match failure {
+            RunFailure::Error => {}
+            RunFailure::Crash => self.crashes = self.crashes.saturating_add(1),
+            RunFailure::Timeout | RunFailure::Acted => self.is_final = true,
+        }
+        self.end_last_attempt();
+    }
+
+    fn end_last_attempt(&mut self) {
+        if self.last_attempt == LastAttempt::Open {
+            self.last_attempt = LastAttempt::Used;
+        }
+    }
+
+    fn limit(&self) -> Option<RunLimit> {
+        if self.last_attempt == LastAttempt::Open {
+            None
+        } else if self.is_final {
+            Some(RunLimit::Final)
+        } else if self.crashes >= MAX_CRASHES {
+            Some(RunLimit::Crashes)
+        } else if self.breaks >= MAX_BREAKS {
+            Some(RunLimit::Breaks)
+        } else if self.failures >= MAX_FAILURES {
+            Some(RunLimit::Failures)
+        } else {
+            None
+        }
+    }
+
+    fn has_last_attempt(&self) -> bool {
+        self.last_attempt == LastAttempt::Unused && !self.is_final
+    }
+
+    fn read(headers: &HeaderMap) -> Self {
+        let number = |name| headers.get(name)?.to_str().ok()?.parse::<u8>().ok();
+        let crashes = number(BROKEN_HEADER).unwrap_or(0);
+        Self {
+            failures: number(FAILED_RUNS_HEADER).unwrap_or(0).max(crashes),
+            crashes,
+            has_used_fallback: headers.contains_key(FALLBACK_HEADER),
+            ..Self::default()
+        }
+    }
+}
+
+impl RunLedger {
+    /// The ledger of a request that another node has forwarded with these headers.
+    pub fn read(headers: &HeaderMap) -> Self {
+        let mut entries = Entries::read(headers);
+        if entries.limit().is_some() {
+            // The sender has granted it.
+            entries.last_attempt = LastAttempt::Open;
+        }
+        Self(Arc::new(Mutex::new(entries)))
+    }
+
+    /// Writes the headers for another node.
+    pub fn write(&self, headers: &mut HeaderMap) {
+        let entries = self.0.lock();
+        if entries.failures > 0 {
+            headers.insert(FAILED_RUNS_HEADER, u16::from(entries.failures).into());
+        }
+        if entries.crashes > 0 || entries.is_final {
+            headers.insert(BROKEN_HEADER, u16::from(entries.crashes).into());
+        }
+        if entries.has_used_fallback {
+            headers.insert(FALLBACK_HEADER, HeaderValue::from_static("used"));
+        }
+    }
+
+    /// Takes the failures that another node reports out of its `response`. Returns whether there are any.
+    pub(crate) fn take_report(&self, response: &mut Response, may_run_twice: bool) -> bool {
+        let reported = Entries::read(response.headers());
+        if reported.failures == 0 {
+            return false;
+        }
+        for name in [BROKEN_HEADER, FAILED_RUNS_HEADER, FALLBACK_HEADER] {
+            response.headers_mut().remove(name);
+        }
+        let mut entries = self.0.lock();
+        entries.has_used_fallback |= reported.has_used_fallback;
+        // Nodes up to 0.1.7 report these two ends as two crashes, and report no other number.
+        if response.status() == StatusCode::GATEWAY_TIMEOUT {
+            entries.add(RunFailure::Timeout);
+        } else if !may_run_twice {
+            entries.add(RunFailure::Acted);
+        } else {
+            while entries.crashes < reported.crashes {
+                entries.add(RunFailure::Crash);
+            }
+        }
+        entries.failures = entries.failures.max(reported.failures);
+        entries.end_last_attempt();
+        true
+    }
+
+    /// A run has failed.
+    pub fn record(&self, failure: RunFailure) {
+        self.0.lock().add(failure);
+    }
+
+    /// A run has failed at a fallback provider, so the last attempt goes to none.
+    pub fn record_at_fallback(&self, failure: RunFailure) {
+        let mut entries = self.0.lock();
+        entries.add(failure);
+        entries.has_used_fallback = true;
+    }
+
+    /// The request has left a `node` that fell silent.
+    pub fn record_silence(&self, node: &NodeId) {
+        let mut entries = self.0.lock();
+        entries.add(RunFailure::Crash);
+        entries.silent_node = Some(node.clone());
+    }
+
+    /// A stream has broken off.
+    pub fn record_break(&self, kind: StreamBreak) {
+        let mut entries = self.0.lock();
+        entries.breaks = entries.breaks.saturating_add(1);
+        match kind {
+            StreamBreak::Refusal => entries.end_last_attempt(),
+            // An event may be the last word of a dying engine, but is too little evidence for the second crash.
+            StreamBreak::ErrorEvent if entries.crashes > 0 => entries.add(RunFailure::Error),
+            StreamBreak::ErrorEvent | StreamBreak::Crash => entries.add(RunFailure::Crash),
+        }
+    }
+
+    /// The text has advanced, so the request has not caused the failures so far.
+    pub fn record_progress(&self) {
+        *self.0.lock() = Entries::default();
+    }
+
+    /// How many runs have failed.
+    pub fn failures(&self) -> u8 {
+        self.0.lock().failures
+    }
+
+    /// How many of the failures were crashes.
+    pub fn crashes(&self) -> u8 {
+        self.0.lock().crashes
+    }
+
+    /// The limit that the request has reached. `None` if a server may get it now.
+    pub fn limit(&self) -> Option<RunLimit> {
+        self.0.lock().limit()
+    }
+
+    /// Whether a crash would bring the request to a limit. It then stays with a silent node, which may only have paused.
+    pub fn is_last_run(&self) -> bool {
+        let mut entries = self.0.lock().clone();
+        entries.add(RunFailure::Crash);
+        entries.limit().is_some()
+    }
+
+    /// Whether a fallback provider may get the last attempt.
+    pub fn may_use_fallback(&self) -> bool {
+        let entries = self.0.lock();
+        entries.has_last_attempt() && !entries.has_used_fallback
+    }
+
+    /// The silent node that may get the last attempt if it answers again. Its server may have died in the pause, so no other node may.
+    pub fn silent_node(&self) -> Option<NodeId> {
+        let entries = self.0.lock();
+        let is_reason = entries.crashes == MAX_CRASHES && entries.failures < MAX_FAILURES;
+        if !is_reason || !entries.has_last_attempt() {
+            return None;
+        }
+        entries.silent_node.clone()
+    }
+
+    /// Lifts the limit for the last `attempt`, until a run fails. Also returns whether one has.
+    pub async fn with_last_attempt<T>(&self, attempt: impl Future<Output = T>) -> (T, bool) {
+        self.0.lock().last_attempt = LastAttempt::Open;
+        let result = attempt.await;
+        let mut entries = self.0.lock();
+        let has_failed = entries.last_attempt == LastAttempt::Used;
+        entries.end_last_attempt();
+        (result, has_failed)
+    }
+}
