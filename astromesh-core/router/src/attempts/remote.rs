@@ -11,7 +11,7 @@ use crate::request::headers::{self, NodeReport};
 use crate::request::outcome::Outcome;
 use crate::request::rejection::{Rejection, ran_nothing};
 use crate::request::routed::{LostNode, RouteOutcome, Routed};
-use crate::request::run_ledger::RunFailure;
+use crate::request::run_ledger::{RunFailure, RunLedger};
 use crate::request::target::Target;
 use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, ConnectError, PooledConnection};
@@ -146,9 +146,13 @@ impl<T: Target> Attempts<'_, T> {
         let node = &find(&candidates, &id);
         let is_only = candidates.iter().nth(1).is_none();
         let (request, may_repeat) = (&self.request, self.may_run_twice());
-        let again = |stale| match stale {
-            StaleConnection::Closed if !is_only || !may_repeat => None,
-            _ => request.start(),
+        let mut was_closed = false;
+        let again = |stale| {
+            was_closed = stale == StaleConnection::Closed;
+            match was_closed && (!is_only || !may_repeat) {
+                true => None,
+                false => request.start(),
+            }
         };
         in_flight.set_connection(&connection, may_repeat);
         let (dispatcher, job, target, ended) =
@@ -210,6 +214,10 @@ impl<T: Target> Attempts<'_, T> {
             }
             Forwarded::NotSent(cause) => {
                 record_connect_error(node.load, &cause);
+                if was_closed {
+                    // The node had the request before it refused the second connection.
+                    self.count_death(self.ledger_for_loss(&id), &id).await;
+                }
                 AttemptEnd::NotSent(self.end_unsent(&mut record, node, &cause))
             }
         }
@@ -225,11 +233,16 @@ impl<T: Target> Attempts<'_, T> {
         .await
     }
 
-    /// Whether a node that has closed a connection has died. It may also have closed a stale one, or have stopped gracefully.
-    async fn has_died(&self, node: &NodeId) -> bool {
+    /// Enters a crash if a node that has closed a connection has died. It may also have closed a stale one, or have stopped gracefully.
+    async fn count_death(&self, ledger: Option<&RunLedger>, node: &NodeId) {
         let member = self.dispatcher.network.member(node);
         let has_stopped = member.is_some_and(|it| it.status == Status::Left || it.is_draining());
-        !has_stopped && self.is_down(node).await
+        if let Some(ledger) = ledger
+            && !has_stopped
+            && self.is_down(node).await
+        {
+            ledger.record(RunFailure::Crash);
+        }
     }
 
     fn skip_down(&self, node: &Candidate<'_>) -> UnreachableNode {
@@ -277,11 +290,7 @@ impl<T: Target> Attempts<'_, T> {
             return AttemptEnd::Responded(unknown);
         }
         unknown.lost = Some(LostNode::Closed(node.id().clone()));
-        if let Some(ledger) = ledger
-            && self.has_died(node.id()).await
-        {
-            ledger.record(RunFailure::Crash);
-        }
+        self.count_death(ledger, node.id()).await;
         let has_moved = self.dispatcher.network.has_moved(node);
         if !self.may_run_twice() {
             self.dispatcher.queries.ask_peers().await;

@@ -149,6 +149,10 @@ impl Responder for Server {
         if is_resent || play.crashed.contains(&self.number) {
             return vec![Step::Cut];
         }
+        let is_probe = String::from_utf8_lossy(&request.body).contains(r#""Hi""#);
+        if is_probe {
+            return vec![answer(200, "{}")];
+        }
         let (run, server) = (play.runs.len(), self.number);
         let fault = play.scene.faults.get(run).copied().or(play.scene.lasting);
         play.runs.push(Run { server, fault });
@@ -239,14 +243,15 @@ impl FaultyMesh {
         if scene.is_asleep {
             // The gateway then knows their models.
             get(&nodes[0], SERVERS_PATH).await;
-            self.set_asleep(&nodes[1..], true).await;
+            self.set_asleep(nodes[1..].iter(), true).await;
             // A request wakes no machine that has only just fallen asleep.
             sleep(Duration::from_secs(40)).await;
         }
         let wake_up = async {
             if scene.is_asleep {
                 sleep(Duration::from_secs(3)).await;
-                self.set_asleep(&nodes[1..], false).await;
+                // The request waits for the one that fell asleep last, and finds no other node at first.
+                self.set_asleep(nodes[1..].iter().rev(), false).await;
             }
         };
         let (response, ()) = tokio::join!(async { ask(&nodes[0], &json!({})).await }, wake_up);
@@ -305,11 +310,12 @@ impl FaultyMesh {
         nodes
     }
 
-    async fn set_asleep(&self, nodes: &[Daemon], is_asleep: bool) {
+    async fn set_asleep(&self, nodes: impl Iterator<Item = &Daemon>, is_asleep: bool) {
         let (member, body) = (client(&[&self.key]), json!({"asleep": is_asleep}));
-        for url in nodes.iter().map(Daemon::url) {
+        for url in nodes.map(Daemon::url) {
             let answer: SleepAnswer = member.post(&url, "/v1/mesh/sleep", &body).await.unwrap();
             assert_eq!(answer.asleep, is_asleep);
+            sleep(WORK / 2).await;
         }
     }
 }

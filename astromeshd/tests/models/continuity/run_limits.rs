@@ -202,12 +202,11 @@ async fn a_request_that_wakes_its_machines_stays_within_its_limits() {
         return;
     }
     // A request that its only server has cut gets 503, as if its machine had not woken up yet.
-    let firsts = all_faults().into_iter().map(|fault| vec![fault]);
-    let scenes = [Vec::new()].into_iter().chain(firsts).flat_map(|faults| {
+    let scenes = all_faults().into_iter().flat_map(|first| {
         [(Fault::Cut, 1), (Fault::Error, 3), (Fault::ServerCrash, 3)].map(|(lasting, machines)| {
             Scene {
                 machines,
-                faults: faults.clone(),
+                faults: vec![first],
                 lasting: Some((lasting, Stage::Request)),
                 is_asleep: true,
                 ..Scene::default()
@@ -215,5 +214,11 @@ async fn a_request_that_wakes_its_machines_stays_within_its_limits() {
         })
     });
     let mesh = FaultyMesh::new(None).await;
-    sweep(&mesh, sample(scenes, 20), |_| true).await;
+    let lost_node = Scene {
+        is_asleep: true,
+        lasting: Some((Fault::ServerCrash, Stage::Request)),
+        machines: 3,
+        ..Scene::of(&[(Fault::NodeCrash, Stage::Request)])
+    };
+    sweep(&mesh, sample(scenes, 20).chain([lost_node]), |_| true).await;
 }
