@@ -183,7 +183,7 @@ impl Probe {
                 "has stalled: model \"{}\" sends no tokens, and does not answer a request for one; restart the server",
                 excerpt(&self.suspicion.probed.wanted.model)
             ))
-        } else if now < self.suspicion.prefills_end {
+        } else if now < self.suspicion.reading_end {
             EngineState::Reading
         } else {
             EngineState::Silent

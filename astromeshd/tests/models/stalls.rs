@@ -5,6 +5,7 @@ use crate::support::provider_node::node;
 use crate::support::{
     CHAT, Reports, STEADY, TestNode, eventually, open, post, settle, steady_member,
 };
+use astromesh_core::clock;
 use astromesh_core::report::mesh_summary::problems;
 use astromeshd::Daemon;
 use futures_util::future::join_all;
@@ -409,10 +410,12 @@ async fn clients_that_give_up_long_prompts_cause_no_probe() {
     assert_eq!(servers.map(|server| server.probes()), [0, 0]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn probes_pause_so_that_ollama_can_end_a_hung_runner() {
+/// An Ollama whose engine has hung for over two minutes, and whose client has left. Its runner expires after `keep_alive`.
+async fn hung_ollama(keep_alive: Duration) -> (Server, Daemon) {
     let server = Server::start(Kind::Ollama, 4).await;
     let node = solo(&server, "parallel: 4").await;
+    let end = clock::text(clock::now() + 130 * SECOND + keep_alive);
+    server.engine.expires_at.set(end).unwrap();
     let hang = async {
         sleep(4 * SECOND).await;
         server.engine.block();
@@ -423,6 +426,20 @@ async fn probes_pause_so_that_ollama_can_end_a_hung_runner() {
         () = hang => {}
     }
     sleep(130 * SECOND).await;
+    (server, node)
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_do_not_pause_if_ollama_keeps_its_runner() {
+    let (server, node) = hung_ollama(3_600 * SECOND).await;
+    server.engine.unblock();
+    sleep(2 * SECOND).await;
+    assert!(!is_stalled(&node).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_pause_so_that_ollama_can_end_a_hung_runner() {
+    let (server, node) = hung_ollama(300 * SECOND).await;
     let probes = server.probes();
     sleep(310 * SECOND).await;
     assert_eq!((server.probes(), is_stalled(&node).await), (probes, true));

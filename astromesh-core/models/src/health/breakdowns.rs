@@ -1,17 +1,19 @@
 //! Decides when a server is so broken that other clients' requests go to a fallback.
 //!
-//! A failed request may be the reason itself, so it only raises suspicion. Where a fallback costs money, the node's own probe decides.
-//! Otherwise only the number of different requests that have failed in a row can tell.
+//! A failed request may be the reason itself, so only different requests that fail in a row raise suspicion. Where a fallback costs money,
+//! the node's own probe then decides, and can acquit the server. Elsewhere the suspicion stands.
 
 use crate::names;
 use crate::request::ModelRequest;
+use astromesh_core::model_api::server_error::ErrorSubject;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// So many different failures in a row convict a server that gets no probe.
-const FAILURES_WITHOUT_PROBE: usize = 2;
+/// So many different failures in a row raise suspicion. A probe after each single one would replace the cached prompt of an agent
+/// with each malformed tool call.
+const SUSPECT_FAILURES: usize = 2;
 
-/// The same for one that passes its probes: it may break each longer answer. The number is a guess.
+/// So many convict a server that passes its probes: it may break each longer answer. The number is a guess.
 const FAILURES_DESPITE_PROBE: usize = 8;
 
 /// Clients choose the names of models, so their number is limited.
@@ -24,11 +26,19 @@ pub(crate) struct Breakdowns(Mutex<BTreeMap<String, Evidence>>);
 /// What has happened since the last complete answer of a model.
 #[derive(Debug, Default)]
 struct Evidence {
-    /// The [`ModelRequest::try_id`] of each of the latest failed requests.
-    failed: Vec<u64>,
+    /// The latest come first.
+    failed: Vec<FailedRequest>,
     has_failed_probe: bool,
     /// Whether a probe is open.
     is_probed: bool,
+}
+
+#[derive(Debug)]
+struct FailedRequest {
+    /// Its [`ModelRequest::try_id`].
+    try_id: u64,
+    /// Whether its next try should go to a fallback. An error that the server reports often depends on the sampled text, so one is too few.
+    would_fail_again: bool,
 }
 
 /// What follows from a failure.
@@ -40,11 +50,13 @@ pub(crate) struct Judgement {
 }
 
 impl Breakdowns {
-    /// A request for `model` has had a slow error, a broken or unfinished answer, or a failed load. Without a `try_id`, it does not count.
+    /// A request for `model` has had a slow error, a broken or unfinished answer, or a failed load. `subject` is that of its error.
+    /// Without a `try_id`, it does not count.
     pub(crate) fn record_failure(
         &self,
         model: &str,
         try_id: Option<u64>,
+        subject: Option<ErrorSubject>,
         can_probe: bool,
     ) -> Judgement {
         let (mut models, key) = (self.0.lock(), names::key(model));
@@ -52,17 +64,25 @@ impl Breakdowns {
             models.retain(|name, evidence| *name == key || evidence.is_probed);
         }
         let evidence = models.entry(key).or_default();
+        let is_failed_load = subject == Some(ErrorSubject::Loading);
         if let Some(try_id) = try_id {
-            evidence.failed.retain(|id| *id != try_id);
-            evidence.failed.insert(0, try_id);
+            let earlier = evidence.failed.iter().position(|it| it.try_id == try_id);
+            let earlier = earlier.map(|index| evidence.failed.remove(index));
+            let request = FailedRequest {
+                try_id,
+                would_fail_again: earlier.is_some() || subject.is_none() || is_failed_load,
+            };
+            evidence.failed.insert(0, request);
             evidence.failed.truncate(FAILURES_DESPITE_PROBE);
         }
-        let limit = match can_probe {
-            true => FAILURES_DESPITE_PROBE,
-            false => FAILURES_WITHOUT_PROBE,
+        let count = evidence.failed.len();
+        let keeps_failing = match can_probe {
+            true => count >= FAILURES_DESPITE_PROBE,
+            false => count >= SUSPECT_FAILURES,
         };
-        let keeps_failing = evidence.failed.len() >= limit;
-        let needs_probe = can_probe && !keeps_failing && !evidence.is_probed;
+        // A load takes long, and leaves no cache to lose.
+        let is_suspect = count >= SUSPECT_FAILURES || is_failed_load || evidence.has_failed_probe;
+        let needs_probe = can_probe && is_suspect && !keeps_failing && !evidence.is_probed;
         evidence.is_probed |= needs_probe;
         Judgement {
             is_broken: keeps_failing || evidence.has_failed_probe,
@@ -90,10 +110,11 @@ impl Breakdowns {
         }
     }
 
-    /// Whether an earlier try of this request has failed here, and its model has completed no answer since.
-    pub(crate) fn has_failed(&self, request: &ModelRequest) -> bool {
+    /// Whether the earlier tries of this request show that it would fail here again.
+    pub(crate) fn would_fail(&self, request: &ModelRequest) -> bool {
         let (models, try_id) = (self.0.lock(), request.try_id());
-        models.values().any(|it| it.failed.contains(&try_id))
+        let mut failed = models.values().flat_map(|evidence| &evidence.failed);
+        failed.any(|it| it.try_id == try_id && it.would_fail_again)
     }
 }
 
@@ -106,10 +127,10 @@ mod tests {
         let breakdowns = Breakdowns::default();
         let is_broken = |id: &u64| {
             // Neither a retry, nor a failover, nor another model adds to the number.
-            breakdowns.record_failure("m", None, can_probe);
-            breakdowns.record_failure("other", Some(100 + id), can_probe);
-            breakdowns.record_failure("m", Some(*id), can_probe);
-            let judgement = breakdowns.record_failure("M:latest", Some(*id), can_probe);
+            breakdowns.record_failure("m", None, None, can_probe);
+            breakdowns.record_failure("other", Some(100 + id), None, can_probe);
+            breakdowns.record_failure("m", Some(*id), None, can_probe);
+            let judgement = breakdowns.record_failure("M:latest", Some(*id), None, can_probe);
             breakdowns.record_probe("m", false);
             judgement.is_broken
         };
@@ -125,15 +146,18 @@ mod tests {
     fn one_probe_at_a_time_decides_until_the_next_one_or_an_answer() {
         let breakdowns = Breakdowns::default();
         let fail = |id| {
-            let judgement = breakdowns.record_failure("m", Some(id), true);
+            let judgement = breakdowns.record_failure("m", Some(id), None, true);
             (judgement.is_broken, judgement.needs_probe)
         };
-        assert_eq!([fail(1), fail(2)], [(false, true), (false, false)]);
+        assert_eq!(
+            [fail(1), fail(2), fail(3)],
+            [(false, false), (false, true), (false, false)]
+        );
         assert!(breakdowns.record_probe("m", true));
-        assert_eq!(fail(3), (true, true));
+        assert_eq!(fail(4), (true, true));
         breakdowns.record_answer("m");
-        assert_eq!(fail(4), (false, false), "the probe is still open");
+        assert_eq!([fail(5), fail(6)], [(false, false); 2], "one is open");
         assert!(!breakdowns.record_probe("m", false));
-        assert_eq!(fail(5), (false, true));
+        assert_eq!(fail(7), (false, true));
     }
 }

@@ -14,11 +14,16 @@ use astromesh_core::api::{AttemptOutcome, PauseScope};
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use serde_json::Value;
+use std::pin::pin;
 use std::sync::Arc;
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 
 /// The first token comes from reading the prompt, and shows nothing about the steps after it.
 const TOKENS: u32 = 16;
+
+/// How long waiting requests stay behind a probe. If the engine hangs, only requests that reach it can show that.
+const HEAD_START: Duration = Duration::from_secs(5);
 
 /// What a probe needs of the request that has failed.
 pub(super) struct BreakdownProbe {
@@ -34,16 +39,24 @@ impl BreakdownProbe {
         provider: Arc<Provider>,
         wanted: Arc<Wanted>,
         scope: PauseScope,
-        slot: Option<Slot>,
+        mut slot: Option<Slot>,
     ) {
         let (health, name) = (&provider.health, provider.name());
         log::debug!("provider {name} has failed a request, and gets a probe");
         let start = health.busy.begin(Instant::now());
+        let answer = async {
+            let mut answer = pin!(self.ask(&provider, &wanted));
+            if let Ok(answer) = timeout(HEAD_START, &mut answer).await {
+                return answer;
+            }
+            slot = None;
+            answer.await
+        };
         let failure = tokio::select! {
             biased;
             // The probe would load the model again on a machine that its user needs.
             _ = self.client.halt.begun() => None,
-            answer = self.ask(&provider, &wanted) => answer.err(),
+            answer = answer => answer.err(),
         };
         let is_busy = health.record.has_answered_since(*start);
         let failure = failure.filter(|failure| shows_breakdown(failure, is_busy));

@@ -146,7 +146,7 @@ impl OpenRequest {
         // The failover of a bad request fails too, and says nothing new about the server.
         let try_id = (!self.is_failover).then_some(self.try_id);
         let (breakdowns, can_probe) = (&self.provider.health.breakdowns, self.can_probe());
-        let judgement = breakdowns.record_failure(&self.wanted.model, try_id, can_probe);
+        let judgement = breakdowns.record_failure(&self.wanted.model, try_id, subject, can_probe);
         pause.cause = match judgement.is_broken {
             true => Cause::Breakdown,
             false => Cause::Error,

@@ -204,7 +204,7 @@ impl Providers {
         };
         let is_new_here = !provider.health.record.has_left(request, now);
         let may_be_own_error = fit.pause == PauseState::AfterError
-            && (request.is_failover() || provider.health.breakdowns.has_failed(request));
+            && (request.is_failover() || provider.health.breakdowns.would_fail(request));
         if !is_new_here || may_be_own_error {
             fit.pause = PauseState::Paused;
         }

@@ -16,6 +16,9 @@ const LONG_SILENCE: Duration = Duration::from_secs(30);
 /// The time that a probe gets if the silence may have a harmless cause that this node cannot see.
 pub(super) const DOUBTFUL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How long prompts explain a silence at most, until the node has seen the server read one.
+const UNMEASURED_READING: Duration = Duration::from_secs(90);
+
 /// So many different streams do not fall silent in the same moment by chance, even if they fill the server.
 const ENOUGH_STREAMS: usize = 3;
 
@@ -63,7 +66,7 @@ pub(super) struct Suspicion {
     /// From then on, new requests go to other servers first.
     pub(super) avoid_at: Instant,
     /// Until then, the server may be reading prompts, and no request goes to a fallback for its silence.
-    pub(super) prefills_end: Instant,
+    pub(super) reading_end: Instant,
     /// From then on, the server counts as stalled. `None` if the open requests may keep the probe waiting for any time.
     pub(super) stall_at: Option<Instant>,
     /// Whether [`judge_departures`] has raised it.
@@ -99,7 +102,7 @@ pub(super) fn judge_departures(
         probed: second.clone(),
         // The next question must not take the slot.
         avoid_at: now,
-        prefills_end: now + experience.timeout(),
+        reading_end: now + experience.timeout(),
         stall_at: None,
         follows_departures: true,
     })
@@ -139,12 +142,15 @@ impl Silence<'_> {
         };
         let sent = blockers.iter().map(|request| request.sent);
         let prefills: Duration = prompts().map(|it| experience.longest_prefill(it)).sum();
-        let prefills_end = sent.fold(self.since, Instant::max) + prefills;
+        let start = sent.fold(self.since, Instant::max);
+        // Without a sample, the worst case would keep clients from the fallback of a hung server for half an hour.
+        let likely: Option<Duration> = prompts().map(|it| experience.likely_prefill(it)).sum();
+        let reading = likely.unwrap_or(prefills.min(UNMEASURED_READING));
         Some(Suspicion {
             probed: probed.clone(),
             avoid_at: now + timeout,
-            prefills_end,
-            stall_at: patience.map(|patience| (now + patience).max(prefills_end + timeout)),
+            reading_end: start + reading,
+            stall_at: patience.map(|patience| (now + patience).max(start + prefills + timeout)),
             follows_departures: false,
         })
     }

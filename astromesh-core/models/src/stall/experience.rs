@@ -103,10 +103,20 @@ impl Experience {
 
     /// How long it may need.
     pub(super) fn longest_prefill(&self, tokens: usize) -> Duration {
+        self.prefill_at_most(tokens, self.measured_prefill())
+    }
+
+    /// The same by the samples so far, however few. That is enough to order servers, but not to end requests. `None` without any.
+    pub(super) fn likely_prefill(&self, tokens: usize) -> Option<Duration> {
+        let measured = self.slowest_prefill.max(FASTEST_PREFILL);
+        (self.prefill_samples > 0).then(|| self.prefill_at_most(tokens, Some(measured)))
+    }
+
+    fn prefill_at_most(&self, tokens: usize, measured: Option<f64>) -> Duration {
         let Some(gap) = self.gap else {
             return UNKNOWN_PREFILL.mul_f64(tokens as f64);
         };
-        let measured = self.measured_prefill().map(|it| PREFILL_MARGIN * it);
+        let measured = measured.map(|it| PREFILL_MARGIN * it);
         let gaps = measured.map_or(SLOWEST_PREFILL, |it| it.min(SLOWEST_PREFILL)) * tokens as f64;
         let slowdown = (gaps / LONG_PREFILL_GAPS).clamp(1.0, MAX_SLOWDOWN);
         gap.mul_f64(gaps * slowdown)

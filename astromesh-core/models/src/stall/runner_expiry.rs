@@ -4,6 +4,8 @@
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
 use crate::health::Health;
+use astromesh_core::clock;
+use jiff::Timestamp;
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,10 +39,19 @@ impl RunnerExpiry {
             sleep(LOOK_INTERVAL).await;
             let list = self.endpoint.get(client, "/api/ps").await;
             let list: Value = serde_json::from_slice(&list.unwrap_or_default()).unwrap_or_default();
-            let has_runner = !list["models"][0].is_null();
-            if !has_runner || *first.get_or_insert_with(|| list.clone()) != list {
+            let mut runners = list["models"].as_array().into_iter().flatten();
+            if !runners.any(expires_soon) || *first.get_or_insert_with(|| list.clone()) != list {
                 return;
             }
         }
     }
+}
+
+/// With a long `keep_alive`, a pause would only hide that the engine works again.
+fn expires_soon(runner: &Value) -> bool {
+    let end = runner["expires_at"].as_str();
+    let end = end.and_then(|end| end.parse::<Timestamp>().ok());
+    end.is_none_or(|end| {
+        end.duration_since(clock::timestamp()).as_secs_f64() < MAX_PAUSE.as_secs_f64()
+    })
 }

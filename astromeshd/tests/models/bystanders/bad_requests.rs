@@ -162,28 +162,35 @@ async fn all_chats_are_answered_beside_a_broken_server_which_is_used_again_when_
 #[tokio::test(start_paused = true)]
 async fn a_slow_prompt_moves_no_chat_and_a_hung_engine_does() {
     with_trusted_tls(async |tls| {
-        for (is_hung, workers) in sample([(false, 0), (false, 1), (true, 0), (true, 1)], 3) {
+        // A server that has read a long prompt quickly does not need long for the next one.
+        let long = |word: &str| format!("{word} ").repeat(2_000);
+        let short = || "write".to_owned();
+        let scenes = [
+            (short(), long("read"), false),
+            (short(), short(), true),
+            (long("write"), long("more"), true),
+        ];
+        let scenes = scenes.iter().flat_map(|scene| [(scene, 0), (scene, 1)]);
+        for ((earlier, prompt, is_hung), workers) in sample(scenes, 2) {
             let (own, paid) = (
                 engine::Server::start(Kind::LlamaCpp, 4).await,
                 Server::paid(tls).await,
             );
             let nodes = start_nodes(workers, &[own.provider("own", "")], &paid).await;
-            assert_eq!(chats::ask_all(&nodes[0], &["write"]).await, 1);
-            let mut prompt = "read ".repeat(2_000);
-            if is_hung {
+            assert_eq!(chats::ask_all(&nodes[0], &[earlier]).await, 1);
+            if *is_hung {
                 own.engine.block();
-                prompt = "write".to_owned();
             }
             let later = async {
                 sleep(40 * SECOND).await;
                 let body = chats::chat("m", "greet").to_string();
                 post(&nodes[0], CHAT, &body).await.status
             };
-            let body = chats::chat("m", &prompt).to_string();
+            let body = chats::chat("m", prompt).to_string();
             let (_first, status) = tokio::join!(open(&nodes[0], CHAT, &body), later);
             assert_eq!(
                 (status.as_u16(), paid.lucky_runs() > 0),
-                (200, is_hung),
+                (200, *is_hung),
                 "{workers} workers"
             );
             join_all(nodes.into_iter().map(Daemon::kill)).await;
@@ -193,7 +200,7 @@ async fn a_slow_prompt_moves_no_chat_and_a_hung_engine_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_node_with_a_paid_fallback_sends_probes() {
+async fn only_a_node_with_a_paid_fallback_sends_a_probe_and_not_for_one_error() {
     with_trusted_tls(async |tls| {
         let Servers { own, paid } = Servers::start(tls).await;
         let second = Server::local("second").await;
@@ -206,9 +213,11 @@ async fn only_a_node_with_a_paid_fallback_sends_probes() {
             let node = TestNode::new("solo").providers(&[own[0].provider.clone(), next]);
             let node = node.start().await;
             sleep(SECOND).await;
-            ask(&node, UNLUCKY, Form::Plain).await;
-            sleep(SECOND).await;
-            assert_eq!((own[0].probes(), paid.probes()), (probes, 0));
+            for expected in [0, probes] {
+                ask(&node, UNLUCKY, Form::Plain).await;
+                sleep(SECOND).await;
+                assert_eq!((own[0].probes(), paid.probes()), (expected, 0));
+            }
             node.kill().await;
         }
     })

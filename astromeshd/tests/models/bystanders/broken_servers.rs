@@ -29,10 +29,10 @@ async fn a_server_that_fails_everything_costs_few_runs_and_answers() {
                     trouble(Place::FirstEvent, "Compute error"),
                     (1, 5),
                 ),
-                ("cut", vec![stream(), Step::Cut], (1, 5)),
-                ("first event", trouble(Place::FirstEvent, GARBLED), (1, 5)),
-                ("text", trouble(Place::AfterText, GARBLED), (2, 4)),
-                ("tool call", trouble(Place::InToolCall, GARBLED), (1, 4)),
+                ("cut", vec![stream(), Step::Cut], (2, 5)),
+                ("first event", trouble(Place::FirstEvent, GARBLED), (2, 5)),
+                ("text", trouble(Place::AfterText, GARBLED), (4, 3)),
+                ("tool call", trouble(Place::InToolCall, GARBLED), (2, 3)),
             ] {
                 let scene = Scene::start(layout, tls).await;
                 scene.own.set_trouble(trouble.clone());
@@ -97,7 +97,7 @@ async fn broken_streams_and_slow_errors_between_complete_answers_move_nobody() {
 async fn a_queue_does_not_wait_for_a_server_that_keeps_failing_slowly() {
     with_trusted_tls(async |tls| {
         for layout in LAYOUTS {
-            for (passes_probe, runs) in [(false, 1), (true, 8)] {
+            for (passes_probe, runs) in [(false, 2), (true, 8)] {
                 let scene = Scene::start(layout, tls).await;
                 let error = slowly(trouble(Place::Status, GARBLED));
                 scene.own.set_trouble(error.clone());
@@ -121,7 +121,7 @@ async fn a_request_whose_stream_breaks_twice_moves_alone() {
                 let node = &scene.nodes[0];
                 scene.own.set_trouble(trouble(place, GARBLED));
                 for _ in 0..2 {
-                    ask_exactly(node, UNLUCKY, Form::Plain).await;
+                    assert_ne!(ask_exactly(node, UNLUCKY, Form::Plain).await, "paid");
                 }
                 let third_try = ask_exactly(node, UNLUCKY, Form::Plain).await;
                 let other = ask(node, LUCKY, Form::Plain).await;

@@ -90,6 +90,8 @@ pub struct Engine {
     pub context: OnceLock<SharedContext>,
     /// What Ollama reports as its version.
     pub version: OnceLock<&'static str>,
+    /// When Ollama says that its runner expires. By default, it keeps the runner.
+    pub expires_at: OnceLock<String>,
     /// Whether llama.cpp has removed its model from the memory.
     pub is_sleeping: AtomicBool,
     /// What LM Studio reports as the format of its model.
@@ -379,10 +381,14 @@ impl Engine {
             (Kind::Ollama, "/api/tags") => json!({"models": each(&|id| json!({ "name": id }))}),
             (Kind::Ollama, "/api/ps") => {
                 let runner = self.runner.borrow();
+                let end = self
+                    .expires_at
+                    .get()
+                    .map_or("2999-01-01T00:00:00Z", String::as_str);
                 let loaded = runner
                     .loaded
                     .iter()
-                    .map(|(id, _)| json!({"name": id, "expires_at": "2999-01-01T00:00:00Z"}));
+                    .map(|(id, _)| json!({"name": id, "expires_at": end}));
                 json!({"models": loaded.collect::<Value>()})
             }
             _ => return None,
@@ -478,6 +484,7 @@ impl Server {
             failures: watch::Sender::default(),
             context: OnceLock::new(),
             version: OnceLock::new(),
+            expires_at: OnceLock::new(),
             is_sleeping: AtomicBool::new(false),
             format: OnceLock::new(),
         });
