@@ -150,7 +150,7 @@ services:
       - grafana:/var/lib/grafana
 
   otel-collector:
-    image: ${OTEL_COLLECTOR_IMAGE:-otel/opentelemetry-collector:0.125.0}
+    image: ${OTEL_COLLECTOR_IMAGE:-otel/opentelemetry-collector:0.126.0}
     command: [--config=/etc/otelcol/config.yaml]
     restart: unless-stopped
     volumes: ["./monitoring/otel-collector.yml:/etc/otelcol/config.yaml:ro"]
