@@ -70,6 +70,8 @@ class Chart(unittest.TestCase):
     def test_the_values_in_the_manual_match_the_schema_of_kubernetes(self):
         objects = render(KEY, *values_of_manual(), {"roles": {"worker": {"replicas": 1, "storage": {"persistent": False}}}})
         self.assertLessEqual({"Ingress/maia", "PodMonitor/maia", "StatefulSet/maia-inference", "Deployment/maia-worker"}, set(objects))
+        # By default, kube-prometheus-stack reads only monitors with this label.
+        self.assertEqual(objects["PodMonitor/maia"]["metadata"]["labels"]["release"], "kube-prometheus-stack")
         del objects["PodMonitor/maia"]
         self.assert_valid(objects)
 
