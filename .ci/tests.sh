@@ -137,9 +137,9 @@ part_openapi() {
 }
 
 part_clients() {
-    apt_tools ip:iproute2 || true # the test reports it
+    apt_tools faketime ip:iproute2 || true # the test reports it
     step 'compilation of the programs' cargo test --locked --workspace --no-run
-    step 'Codex and Claude Code' optional 'Codex and Claude Code as in the guide: this needs root, iproute2 and packages from PyPI' \
+    step 'Codex and Claude Code' optional 'Codex and Claude Code as in the guide: this needs root, faketime, iproute2 and packages from PyPI' \
         tests/clients/programs.py
     step 'agents of Pydantic AI and LangGraph' \
         optional 'Pydantic AI and LangGraph as in the guide: this needs a network namespace, iproute2 and packages from PyPI' \

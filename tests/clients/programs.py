@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Starts Codex and Claude Code with the lines that the guide tells their users to copy, and checks that each gets an answer.
+"""Starts Codex and Claude Code with the lines that the guide tells their users to copy, and checks that each gets an answer,
+and asks only for the model that the lines name.
 
 Both are the real programs, from PyPI (330 MB, into target/clients). They talk to a node with a stand-in for a model server,
 first without and then with a key of the mesh. The programs call home, so all of this runs in a network that has only loopback.
 Port 8000 is free there, so the lines are used as they are.
 
-Exit code 3: the programs cannot be installed, or this user cannot make such a network.
+Exit code 3: the programs cannot be installed, faketime is missing, or this user cannot make such a network.
 """
 
 import json
@@ -27,6 +28,16 @@ VENV = ROOT / "target/clients/programs"
 BUILT = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug"
 NODE = "http://localhost:8000"
 ANSWER = "hello from the mesh"
+# The tools that the model calls for each task. Claude Code has models of its own for subagents, and for the checks of auto mode.
+TOOL_CALLS = {
+    "Ask the subagents.": [
+        ("Agent", {"description": "look", "prompt": f"Look around as {model}.", "subagent_type": "general-purpose", "model": model})
+        for model in ["haiku", "sonnet", "opus", "fable"]
+    ],
+    "Run the command.": [("Bash", {"command": "python3 -c 'print(1)'"})],
+}
+# From 2027-02-16 on, this release of Claude Code sends no checks of auto mode through a gateway.
+DAY_WITH_CHECKS = "2027-01-04"
 START_TIMEOUT, PROGRAM_TIMEOUT = 30, 120  # seconds
 
 
@@ -44,13 +55,16 @@ def openai_events(prompt):
 
 
 def anthropic_events(prompt):
-    """A streamed answer of the Messages API. The first one calls a tool: then Claude Code checks if its window is full."""
+    """A streamed answer of the Messages API. The first ones call tools: then Claude Code checks if its window is full."""
     block, delta = {"type": "text", "text": ""}, {"type": "text_delta", "text": ANSWER}
-    if is_first := "toolu_1" not in prompt:
-        block = {"type": "tool_use", "id": "toolu_1", "name": "Bash", "input": {}}
-        delta = {"type": "input_json_delta", "partial_json": '{"command": "true"}'}
-    message = {"id": "msg_1", "type": "message", "role": "assistant", "model": json.loads(prompt)["model"], "content": []}
-    usage, reason = {"input_tokens": len(prompt) // 4, "output_tokens": 1}, "tool_use" if is_first else "end_turn"
+    step = prompt.count('"type":"tool_result"')
+    calls = next((calls for task, calls in TOOL_CALLS.items() if task in prompt), [])
+    if calls_tool := step < len(calls):
+        name, arguments = calls[step]
+        block = {"type": "tool_use", "id": f"toolu_{step}", "name": name, "input": {}}
+        delta = {"type": "input_json_delta", "partial_json": json.dumps(arguments)}
+    message = {"id": f"msg_{time.monotonic_ns()}", "type": "message", "role": "assistant", "model": json.loads(prompt)["model"], "content": []}
+    usage, reason = {"input_tokens": len(prompt) // 4, "output_tokens": 1}, "tool_use" if calls_tool else "end_turn"
     return [
         {"type": "message_start", "message": {**message, "stop_reason": None, "usage": usage}},
         {"type": "content_block_start", "index": 0, "content_block": block},
@@ -72,8 +86,12 @@ class ModelServer(model_server.Handler):
     def post(self, body):
         prompt = json.dumps(body, ensure_ascii=False, separators=(",", ":"))
         self.prompts.append(prompt)
+        if not body.get("stream"):
+            message = anthropic_events(prompt)[0]["message"]
+            # Only the checks of auto mode are no streams. This answer allows the action.
+            return self.send({**message, "content": [{"type": "text", "text": "<block>no</block>"}], "stop_reason": "end_turn"})
         events = openai_events if self.path == "/v1/responses" else anthropic_events
-        self.send_events(events(prompt))
+        return self.send_events(events(prompt))
 
 
 def install():
@@ -90,7 +108,7 @@ def block(language):
 
 def ctl(*arguments, key=""):
     command = [BUILT / "astromeshctl", "key", *arguments]
-    return subprocess.run(command, env={"ASTROMESH_KEY": key}, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+    return subprocess.run(command, env={"HOME": "/nonexistent", "ASTROMESH_KEY": key}, cwd="/", check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def wait_until_ready():
@@ -113,6 +131,16 @@ def ask(home, token, command):
     return run.stdout
 
 
+def ask_claude(home, token, command):
+    """Returns what Claude Code prints and its requests. Each of them must be for the model of the guide."""
+    ModelServer.prompts.clear()
+    answer = ask(home, token, f"{block('sh')}exec {command}")
+    requests = [json.loads(prompt) for prompt in ModelServer.prompts]
+    models = {request["model"] for request in requests}
+    assert models == {re.search(r"ANTHROPIC_MODEL=(\S+)", block("sh"))[1]}, f"Claude Code asks for {models}"
+    return answer, requests
+
+
 def check_programs(home, token):
     packages = next(VENV.glob("lib/python*/site-packages"))
     config = Path(home, ".codex/config.toml")
@@ -120,12 +148,19 @@ def check_programs(home, token):
     config.write_text(block("toml"))
     ask(home, token, f"exec {packages}/codex_cli_bin/bin/codex exec --skip-git-repo-check 'Say hello.'")
 
-    claude = f"exec {packages}/claude_agent_sdk/_bundled/claude -p 'Say hello.' --allowedTools Bash --output-format json"
-    answer = ask(home, token, block("sh") + claude)
+    claude = f"{packages}/claude_agent_sdk/_bundled/claude --output-format json"
+    answer, requests = ask_claude(home, token, f"{claude} -p 'Ask the subagents.' --permission-mode default")
+    beginnings = [json.dumps(request["messages"][0]) for request in requests]
+    for _, call in TOOL_CALLS["Ask the subagents."]:
+        assert any(call["prompt"] in text for text in beginnings), f"no subagent ran for {call}"
     window = re.search(r'"contextWindow":(\d+)', answer)[1]
     assert f"CLAUDE_CODE_MAX_CONTEXT_TOKENS={window}" in block("sh"), f"Claude Code assumes {window} tokens"
     # This text differs in each request, so no server would have the prompt in its cache.
     assert "x-anthropic-billing-header" not in ModelServer.prompts[-1]
+
+    _, requests = ask_claude(home, token, f"faketime {DAY_WITH_CHECKS} {claude} -p 'Run the command.' --permission-mode auto")
+    checks = [request for request in requests if not request.get("stream")]
+    assert "print(1)" in json.dumps(checks), "auto mode has not checked the command"
 
 
 def main():
@@ -134,7 +169,7 @@ def main():
     key = ctl("new")
     for variables, token in [({}, "any text"), ({"ASTROMESH_KEY": key}, ctl("client", "ci", "--can", "models", key=key))]:
         with tempfile.TemporaryDirectory() as home:
-            variables["OPENAI_BASE_URL"] = f"{server.url}/v1"
+            variables |= {"HOME": home, "OPENAI_BASE_URL": f"{server.url}/v1"}
             node = subprocess.Popen([BUILT / "astromeshd", "--log-level", "error"], cwd=home, env=variables)
             try:
                 wait_until_ready()
@@ -150,7 +185,7 @@ if sys.argv[1:] == ["alone"]:
 else:
     isolated = [f"{ROOT}/tests/support/isolated.sh"]
     try:
-        subprocess.run([*isolated, "true"], check=True)
+        subprocess.run([*isolated, "faketime", DAY_WITH_CHECKS, "true"], check=True)
         install()
     except (OSError, subprocess.CalledProcessError) as error:
         print(error, file=sys.stderr)
