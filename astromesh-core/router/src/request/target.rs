@@ -20,14 +20,16 @@ use tokio::time::Instant;
 
 /// What a reason against a member adds to its [preference](Candidate::preference). The lowest sum comes first.
 pub mod penalty {
+    /// It is ready, but another member has a context window that suits the prompt better.
+    pub const CONTEXT_WINDOW: u8 = 1;
     /// It is ready, but its answer costs money, and another member is ready too.
-    pub const PAID_FALLBACK: u8 = 1;
+    pub const PAID_FALLBACK: u8 = 2;
     /// Its servers are paused for the request.
-    pub const NOT_READY: u8 = 2;
+    pub const NOT_READY: u8 = 4;
     /// Another member has the session.
-    pub const WITHOUT_SESSION: u8 = 2;
+    pub const WITHOUT_SESSION: u8 = 4;
     /// Its tool servers fail. That outweighs the session.
-    pub const WITHOUT_TOOLS: u8 = 4;
+    pub const WITHOUT_TOOLS: u8 = 8;
 }
 
 /// Says where a kind of request of a client would wait on this node now; `None` if this node cannot run it.
