@@ -6,6 +6,7 @@ UNLINTED_COMMIT=90e3e8b1
 
 part_scripts() {
     step 'machine paths' machine_paths
+    step 'one launcher starts the programs under test' tests/checks/launchers.py
     step 'shell scripts' lint_shell
     step 'a failed step fails its part' tests/checks/parts.sh
     step 'Python' lint_python

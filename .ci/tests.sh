@@ -174,7 +174,12 @@ test_tools() {
 }
 
 cargo_tests() {
-    cargo test --workspace | tee "$scratch/tests.log" # as in the README
+    local beside_nodes=(tests/checks/own_node.py)
+    if ! "${beside_nodes[@]}" true; then
+        not_run 'that the tests leave a real node alone: this needs root'
+        beside_nodes=()
+    fi
+    "${beside_nodes[@]}" cargo test --workspace | tee "$scratch/tests.log" # as in the README
 }
 
 # Runs the tests that were ignored with a reason such as "needs root, ip and iptables", if this machine has all that it names.

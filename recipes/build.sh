@@ -62,16 +62,21 @@ free_port() {
     echo "$port"
 }
 
-# start_node ROLE PORT: starts a node of the mesh.
+# Runs a program in the process of this shell, and hides the real node of this machine from it.
+launch() {
+    exec tests/support/launch.sh HOME="$scratch" LLVM_PROFILE_FILE="$scratch/%m.profraw" "$@"
+}
+
+# start_node ROLE PORT [NAME=VALUE]...: starts a node of the mesh.
 start_node() {
-    ASTROMESH_ROLE=$1 ASTROMESH_NODE_NAME=$1 ASTROMESH_MESH_ENABLED=true ASTROMESH_SEEDS=$gateway \
+    launch ASTROMESH_ROLE="$1" ASTROMESH_NODE_NAME="$1" ASTROMESH_MESH_ENABLED=true ASTROMESH_SEEDS="$gateway" "${@:3}" \
         "$programs/astromeshd" --host 127.0.0.1 --port "$2" 2>"$scratch/$1.log" &
     nodes+=($!)
 }
 
 # start_model_server PORT: starts a node outside of the mesh, whose built-in model stands in for a model server.
 start_model_server() {
-    ASTROMESH_ROLE=full "$programs/astromeshd" --host 127.0.0.1 --port "$1" 2>"$scratch/server.log" &
+    launch ASTROMESH_ROLE=full "$programs/astromeshd" --host 127.0.0.1 --port "$1" 2>"$scratch/server.log" &
     nodes+=($!)
     curl -sSf -o /dev/null --retry 20 --retry-connrefused --retry-delay 1 "http://127.0.0.1:$1/readyz" 2>/dev/null
 }
@@ -92,15 +97,14 @@ send() {
 # is optimized for size, so there are requests of each common kind.
 run_mesh() {
     local port gateway server text turns question='{"role":"user","content":"hello"}'
-    export LLVM_PROFILE_FILE=$scratch/%m.profraw
     server=$(free_port)
     start_model_server "$server" || { cat "$scratch"/*.log; return 1; }
     port=$(free_port)
     gateway=http://127.0.0.1:$port
     start_node gateway "$port"
     start_node worker "$(free_port)"
-    OPENAI_API_KEY='' OPENAI_BASE_URL=http://127.0.0.1:$server/v1 start_node inference "$(free_port)"
-    "$programs/astromeshctl" mesh status --wait 3 --url "$gateway" || { cat "$scratch"/*.log; return 1; }
+    start_node inference "$(free_port)" OPENAI_BASE_URL="http://127.0.0.1:$server/v1"
+    (launch "$programs/astromeshctl" mesh status --wait 3 --url "$gateway") || { cat "$scratch"/*.log; return 1; }
     send 2000 /v1/agents/echo/run '{"query":"hello, mesh"}'
     send 2000 /v1/chat/completions '{"model":"echo","messages":['"$question"']}'
     text=$(printf 'a \\"word\\"\\n%.0s' {1..100})

@@ -133,6 +133,7 @@ fn run_asks_for_the_query_on_a_terminal() {
 fn run_on_terminal(daemon: &FakeDaemon, options: &str, mut seen: impl FnMut(&str)) -> CliOutput {
     let (mut terminal, stdout) = terminal(80);
     let child = program()
+        .env("TERM", "xterm")
         .args(["run", "m", "hello", "--url", &daemon.url()])
         .args(options.split_whitespace())
         .stdout(stdout)

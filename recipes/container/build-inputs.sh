@@ -27,3 +27,5 @@ done
 # The programs contain the profiles, the files of the system service and the OpenAPI document.
 find maia astromesh-core astromeshd astromeshctl profiles recipes/package docs/openapi.json \
     -name tests -prune -o -type f ! -name '*.md' ! -name '*.png' -exec cp --parents --target-directory "$sources" {} +
+# recipes/build.sh starts the nodes for a profile with it.
+cp --parents --target-directory "$sources" tests/support/launch.sh

@@ -30,7 +30,7 @@ enter_again() {
     done
     (($# == 0)) && set -- --check || shift
     code=0
-    output=$(cd "$scratch" && env -i PATH="$binaries:$PATH" ASTROMESH_ETC="$scratch/etc" "${variables[@]}" \
+    output=$("$root/tests/support/launch.sh" env -C "$scratch" PATH="$binaries:$PATH" ASTROMESH_ETC="$scratch/etc" "${variables[@]}" \
         "$script" "$@" 2>&1) || code=$?
     generated=$(cat "$scratch/etc/runtime.yaml" 2>/dev/null) || true
 }

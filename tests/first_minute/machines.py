@@ -14,9 +14,11 @@ import sys
 import termios
 import threading
 import time
+from pathlib import Path
 
 # The network is not connected with this machine, so it can have the addresses of a usual home network.
 ROUTER = "192.168.1.1"
+LAUNCHER = Path(__file__).resolve().parents[1] / "support/launch.sh"
 NETWORKS = itertools.count()
 ESCAPE_SEQUENCE = re.compile(r"\x1b(\[[0-9;?]*[A-Za-z]|\][^\x07\x1b]*(\x07|\x1b\\)|[()][A-Z0-9])")
 
@@ -84,7 +86,7 @@ class Machine:
         setup = f"hostname {name} && mount --bind {home}/.resolv.conf /etc/resolv.conf && echo ready && exec cat"
         unshare = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
         self.first = subprocess.Popen(
-            ["ip", "netns", "exec", namespace, *unshare, "sh", "-c", setup],
+            ["ip", "netns", "exec", namespace, LAUNCHER, "--script", *unshare, "sh", "-c", setup],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

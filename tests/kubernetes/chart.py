@@ -84,7 +84,7 @@ class Chart(unittest.TestCase):
                 # The chart mounts the agents only for the roles that run them.
                 for file, text in objects["ConfigMap/maia-agents"]["data"].items() if agents != "none" else []:
                     pathlib.Path(folder, "agents", file).write_text(text)
-                result = subprocess.run([DAEMON, "--config", folder, "--check"], env={}, capture_output=True, text=True, check=False)
+                result = subprocess.run([ROOT / "tests/support/launch.sh", DAEMON, "--config", folder, "--check"], capture_output=True, text=True, check=False)
                 self.assertEqual((result.returncode, result.stderr), (0, ""))
                 self.assertRegex(result.stdout, rf"with 3 seed\(s\); agents: [^;]*{agents}")
 

@@ -21,7 +21,7 @@ the_manifests_match_the_schema() {
 the_manifests_with_a_key_match_the_schema() {
     mkdir "$scratch/kubernetes"
     cp recipes/kubernetes/*.yaml "$scratch/kubernetes/"
-    "$binaries/astromeshctl" key new >"$scratch/kubernetes/mesh.key"
+    tests/support/launch.sh "$binaries/astromeshctl" key new >"$scratch/kubernetes/mesh.key"
     kubectl kustomize "$scratch/kubernetes" >"$scratch/with-key.yaml"
     target/kubernetes-validate/bin/kubernetes-validate --strict "$scratch/with-key.yaml"
     grep -F 'value: /run/secrets/maia/mesh.key' "$scratch/with-key.yaml"

@@ -126,7 +126,7 @@ if [[ -x $daemon ]]; then
     install -m 600 tests/released/0.1.7/home/.astromesh/mesh.key "$folder/mesh.key"
     for configuration in "$folder"/*/; do
         configurations=$((configurations + 1))
-        env -i PAID_API_KEY=invented "$daemon" --config "$configuration" --check >/dev/null ||
+        tests/support/launch.sh PAID_API_KEY=invented "$PWD/$daemon" --config "$configuration" --check >/dev/null ||
             report_error "a configuration in the documents is not valid"
     done
 else

@@ -7,7 +7,11 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/support/runner.sh
 source tests/support/blocks.sh
 root=$PWD
-unset "${!ASTROMESH_@}"
+if [[ ${1:-} != --launched ]]; then
+    # A manager of Python versions finds them in the home folder.
+    python=$(python3 -c 'import os, sys; print(os.path.dirname(sys.executable))')
+    exec tests/support/launch.sh PATH="$python:$PATH" "$root/tests/manual/guide.sh" --launched
+fi
 
 scratch=$(mktemp -d)
 trap 'rm -r "$scratch"' EXIT

@@ -70,11 +70,12 @@ class Machine:
             (self.folder / program).symlink_to(ROOT / "target/debug" / program)
         self.variables = {"HOME": str(self.home), "PATH": f"{self.folder}:{os.environ['PATH']}", "root": str(ROOT)}
 
-        holder = subprocess.Popen(["unshare", "--net", "--uts", "--mount", "sh", "-c", "echo; exec sleep infinity"], stdout=subprocess.PIPE)
+        launcher = [ROOT / "tests/support/launch.sh", "--script"]
+        holder = subprocess.Popen([*launcher, "unshare", "--net", "--uts", "sh", "-c", "echo; exec sleep infinity"], stdout=subprocess.PIPE)
         holder.stdout.readline()
         self.prefix = ["nsenter", f"--target={holder.pid}", "--net", "--uts", "--mount", "env", "-C", self.folder]
         run(f"ip link add {name} type veth peer name eth0 netns {holder.pid}; ip link set {name} master lan up")
-        self.run(f'source "$root/tests/manual/scenes.sh"; become_machine {name}')
+        self.run(f"hostname {name}")
         self.run(f"ip link set lo up; ip address add {address}/24 dev eth0; ip link set eth0 up; ip route add default via {ROUTER}")
 
     def run(self, command):

@@ -9,7 +9,7 @@ used_blocks=/dev/null
 # set_scene PAGE
 set_scene() {
     set -e
-    become_machine desk
+    hostname desk
     ln -s "$root/target" target
     case ${1#docs/} in
         README.md | guides/install.md | MAIA_GUIDE.md | operations/keys.md) ;;
@@ -31,14 +31,6 @@ set_scene() {
         *) tutorial_mesh ;;
     esac
     set +e
-}
-
-# become_machine NAME: a node that is installed on the real machine must not lend its configuration or its key, and `--invite` must
-# leave no file there.
-become_machine() {
-    hostname "$1"
-    [[ ! -d /etc/astromesh ]] || mount -t tmpfs none /etc/astromesh
-    if mkdir -p /var/lib/astromesh 2>/dev/null; then mount -t tmpfs none /var/lib/astromesh; fi
 }
 
 # A reader types the next command only when a killed process is gone, and what the page announces has happened.

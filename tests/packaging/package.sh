@@ -14,7 +14,11 @@ cannot_run() {
 }
 
 [ "$(id -u)" -eq 0 ] && command -v dpkg >/dev/null || cannot_run 'the test of the package needs root and dpkg.'
-[ ! -e /etc/astromesh ] && [ ! -e /usr/bin/astromeshd ] || cannot_run 'Astromesh is already installed on this machine.'
+# The package needs the real folders of this machine, so tests/support/launch.sh cannot hide them.
+[ ! -e /etc/astromesh ] && [ ! -e /usr/bin/astromeshd ] && [ -z "$(ls -A /var/lib/astromesh 2>/dev/null)" ] \
+    || cannot_run 'Astromesh is already installed on this machine.'
+[ ! -e ~/.astromesh/runtime.yaml ] || cannot_run 'this user has a node, whose settings would replace those of the package.'
+unset "${!ASTROMESH_@}"
 missing=()
 for each in systemd-analyze:systemd man:man-db setpriv:util-linux col:bsdextrautils; do
     command -v "${each%%:*}" >/dev/null || missing+=("${each#*:}")
@@ -37,7 +41,7 @@ unit=/lib/systemd/system/astromeshd.service
 
 the_package_installs() {
     dpkg --install "$package"
-    astromeshd --config /etc/astromesh --check | grep -F 'is valid'
+    HOME=$scratch astromeshd --config /etc/astromesh --check | grep -F 'is valid'
     [ "$(stat -c %a /etc/default/astromeshd)" = 600 ] || fail 'other users can read the keys'
     for profile in profiles/*.yaml; do
         cmp "$profile" "/usr/share/astromesh/${profile}"
@@ -96,7 +100,7 @@ the_command_of_the_unit_works() {
     record_notifications
     # The unit runs the daemon as a user with as few rights as nobody.
     # shellcheck disable=SC2086
-    env -i PATH="$PATH" ASTROMESH_PORT="$port" NOTIFY_SOCKET="$scratch/notify" WATCHDOG_USEC=1000000 \
+    env -i PATH="$PATH" HOME=/nonexistent ASTROMESH_PORT="$port" NOTIFY_SOCKET="$scratch/notify" WATCHDOG_USEC=1000000 \
         setpriv --reuid 65534 --regid 65534 --clear-groups --no-new-privs --bounding-set=-all $command &
     daemon=$!
     children+=("$daemon")

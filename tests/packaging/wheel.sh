@@ -9,5 +9,5 @@ trap 'rm -rf "$scratch"' EXIT
 [ $# -gt 0 ] || recipes/build.sh --static >&2
 python3 -m venv "$scratch"
 "$scratch/bin/pip" install -q --no-index "$(recipes/wheel.py "$@")"
-"$scratch/bin/astromeshd" --check | grep -F 'is valid'
-"$scratch/bin/astromeshctl" --version
+tests/support/launch.sh "$scratch/bin/astromeshd" --check | grep -F 'is valid'
+tests/support/launch.sh "$scratch/bin/astromeshctl" --version

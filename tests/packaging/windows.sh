@@ -18,6 +18,8 @@ clean_up() {
     rm -rf "$scratch"
 }
 trap clean_up EXIT
+# The programs for Windows find their folders in this prefix, but would read the key and the seeds of a real node from variables.
+unset "${!ASTROMESH_@}"
 export WINEPREFIX=$scratch/wine WINEDEBUG=-all XDG_RUNTIME_DIR=$scratch
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$gcc CC_x86_64_pc_windows_gnu=$gcc AR_x86_64_pc_windows_gnu=x86_64-w64-mingw32-ar
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
@@ -46,8 +48,8 @@ a_windows_node_serves_a_model_to_a_linux_gateway() {
     local gateway model port folder="$scratch/a folder"
     gateway=$(free_port) model=$(free_port) port=$(free_port)
     start_model "$model"
-    ASTROMESH_MESH_ENABLED=true ASTROMESH_ROLE=gateway ASTROMESH_NODE_NAME=linux \
-        target/debug/astromeshd --host 127.0.0.1 --port "$gateway" 2>"$scratch/linux.log" &
+    tests/support/launch.sh ASTROMESH_MESH_ENABLED=true ASTROMESH_ROLE=gateway ASTROMESH_NODE_NAME=linux \
+        "$PWD/target/debug/astromeshd" --host 127.0.0.1 --port "$gateway" 2>"$scratch/linux.log" &
     children+=($!)
     # As Notepad saves it, beside the program, which is not in the working folder.
     mkdir "$folder"
@@ -59,7 +61,7 @@ a_windows_node_serves_a_model_to_a_linux_gateway() {
     ASTROMESH_NODE_NAME=windows wine "$folder/astromeshd.exe" 2>"$scratch/windows.log" &
     local node=$!
     children+=("$node")
-    target/debug/astromeshctl --url "http://127.0.0.1:$gateway" mesh status --wait 2 --timeout 60 \
+    tests/support/launch.sh "$PWD/target/debug/astromeshctl" --url "http://127.0.0.1:$gateway" mesh status --wait 2 --timeout 60 \
         || fail "$(cat "$scratch"/*.log)"
     within 20 answers "$gateway"
     wine "$programs/astromeshctl.exe" --url "http://127.0.0.1:$port" mesh nodes | grep -F linux

@@ -94,8 +94,8 @@ def main():
         spec = {"api": {"host": "127.0.0.1", "port": port}, "providers": providers}
         config = {"apiVersion": "astromesh/v1", "kind": "RuntimeConfig", "metadata": {"name": "test"}, "spec": spec}
         (pathlib.Path(folder) / "runtime.yaml").write_text(json.dumps(config))
-        command = [ROOT / "target/debug/astromeshd", "--config", folder]
-        node = subprocess.Popen(command, stderr=subprocess.DEVNULL, env={})
+        command = [ROOT / "tests/support/launch.sh", ROOT / "target/debug/astromeshd", "--config", folder]
+        node = subprocess.Popen(command, stderr=subprocess.DEVNULL)
         try:
             wait_for("both servers are known", lambda: len(servers_with_models(port)) == 2)
             check(port, servers, how)

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs a command in a network that has only loopback. All ports are free there, and a program that calls home reaches nobody.
+# The command finds no real node of this machine: see launch.sh.
 # Exit code 3: this machine cannot make such a network. Otherwise it is the exit code of the command.
 #
 #   tests/support/isolated.sh [OPTION...] COMMAND...
@@ -17,4 +18,4 @@ if ! "${unshare[@]}" ip link set lo up; then
     echo 'cannot create namespaces: install unshare and ip, and allow user namespaces or run this as root' >&2
     exit 3
 fi
-exec "${unshare[@]}" sh -c 'ip link set lo up && exec "$@"' sh "$@"
+exec "${unshare[@]}" sh -c 'ip link set lo up && exec "$@"' sh "$(dirname "${BASH_SOURCE[0]}")/launch.sh" --script "$@"

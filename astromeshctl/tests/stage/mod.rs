@@ -33,27 +33,9 @@ impl From<Output> for CliOutput {
     }
 }
 
-/// The program without the environment variables that it reads.
+/// The program, with an empty environment.
 pub fn program() -> Command {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_astromeshctl"));
-    for name in [
-        "ASTROMESH_URL",
-        "ASTROMESH_PORT",
-        "ASTROMESH_AUTO_CONFIG",
-        "ASTROMESH_KEY",
-        "ASTROMESH_KEY_FILE",
-        "ASTROMESH_TOKEN",
-        "ASTROMESH_CA_CERT",
-        "NO_COLOR",
-        "CLICOLOR",
-        "CLICOLOR_FORCE",
-    ] {
-        program.env_remove(name);
-    }
-    // This user, or the machine, may have a mesh.
-    program.env("HOME", "/nonexistent");
-    program.env("USERPROFILE", "/nonexistent");
-    program
+    lab::program(env!("CARGO_BIN_EXE_astromeshctl"))
 }
 
 /// Runs the program with these arguments, which are separated by spaces.

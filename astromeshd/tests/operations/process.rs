@@ -16,13 +16,8 @@ use std::process::{Child, Command, Output, Stdio};
 use tempfile::TempDir;
 
 fn astromeshd(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_astromeshd"));
-    command
-        .args(arguments)
-        .env_clear()
-        // That of this user may have a mesh.
-        .env("HOME", "/nonexistent")
-        .current_dir(std::env::temp_dir());
+    let mut command = crate::program();
+    command.args(arguments);
     command
 }
 

@@ -476,10 +476,9 @@ async fn standard_variables_set_headers_service_and_sampling() {
     for sampler in ["always_off", "always_on"] {
         let address = lab::free_address();
         let mut process = ChildProcess::spawn(
-            Command::new(env!("CARGO_BIN_EXE_astromeshd"))
+            crate::program()
                 .args(["--port", &address.port().to_string(), "--config"])
                 .arg(&path)
-                .env_clear()
                 .env("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url(""))
                 .env("OTEL_EXPORTER_OTLP_HEADERS", "x-api-key=secret")
                 .env("OTEL_SERVICE_NAME", "shop")

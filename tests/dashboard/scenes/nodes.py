@@ -19,6 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lab"))
 import model_server
 
 PROGRAMS = Path(os.environ.get("BIN", Path(__file__).resolve().parents[3] / "target/debug")).resolve()
+LAUNCHER = Path(__file__).resolve().parents[2] / "support/launch.sh"
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -96,7 +97,7 @@ class Mesh:
         file = {"apiVersion": "astromesh/v1", "kind": "RuntimeConfig", "metadata": {"name": role}, "spec": settings}
         (folder / "runtime.yaml").write_text(json.dumps(file))
         environment = {"HOME": str(folder), "ASTROMESH_ROLE": role}
-        self.processes[name] = subprocess.Popen([PROGRAMS / "astromeshd", "--config", folder], env=environment, cwd=folder, stderr=subprocess.DEVNULL)
+        self.processes[name] = subprocess.Popen([LAUNCHER, "--as-is", PROGRAMS / "astromeshd", "--config", folder], env=environment, cwd=folder, stderr=subprocess.DEVNULL)
         url = f"http://127.0.0.1:{port}"
         wait_until(f"{name} runs", lambda: bool(request(url + "/healthz")))
         self.urls.append(url)

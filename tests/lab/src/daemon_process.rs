@@ -9,7 +9,7 @@ use maia::key::Keys;
 use maia::tokio::Tls;
 use serde_json::Value;
 use std::fs::{File, read_to_string};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -271,27 +271,6 @@ async fn next_event(stream: &mut Stream, text: &mut String) -> Option<MeshEvent>
         let part = stream.next().await.ok()??;
         text.push_str(&String::from_utf8_lossy(&part));
     }
-}
-
-/// A command that runs the daemon at this path, with an empty environment.
-pub fn program(path: impl AsRef<Path>) -> Command {
-    let mut command = Command::new(path.as_ref());
-    // Wrappers such as `ip` must be found. The home folder of this user may have a mesh.
-    command
-        .env_clear()
-        .env("HOME", "/nonexistent")
-        .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
-    command
-}
-
-/// The same command as the last arguments of another one, such as `["ip", "netns", "exec", "host"]`.
-pub fn wrap(wrapper: &[&str], command: &Command) -> Command {
-    let mut wrapped = program(wrapper[0]);
-    wrapped.args(&wrapper[1..]).arg(command.get_program());
-    wrapped.args(command.get_args());
-    let variables = command.get_envs();
-    wrapped.envs(variables.filter_map(|(name, value)| Some((name, value?))));
-    wrapped
 }
 
 /// The `spec` of a mesh node. `api`, `services` and `mesh` are the texts between the braces of these sections.

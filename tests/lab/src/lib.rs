@@ -7,6 +7,7 @@
 //! | wait until the members know each other and each other's servers | `settle`, in `astromeshd/tests/support/` |
 //! | wait for anything else | `eventually`, with a plain or an async closure; `ok_if` puts the last value into the message of a failure |
 //! | assert that something happens in time, or stays true | `within`, `throughout`, with `tokio::time::Instant` |
+//! | start `astromeshd` or `astromeshctl` as a process | `program`, which hides the real node of this machine |
 //! | give a node a round trip, a bandwidth or a pause | `Link` |
 //! | get a port that no other test takes, or a socket | `free_address`, `listen`, `connect` |
 //! | run a long search | a seeded sample, and the whole search if the variable `EXHAUSTIVE` is set: `search_size`, `sample` |
@@ -15,6 +16,7 @@
 
 mod daemon_process;
 mod generated_page;
+mod launcher;
 mod link;
 mod members;
 mod ollama;
@@ -27,8 +29,9 @@ pub mod untidy;
 mod virtual_network;
 mod virtual_time;
 
-pub use daemon_process::{DaemonProcess, memory_bytes, program, spec, wrap};
+pub use daemon_process::{DaemonProcess, memory_bytes, spec};
 pub use generated_page::check_generated_page;
+pub use launcher::{program, wrap};
 pub use link::Link;
 pub use members::{all_alive, final_leader, is_one_mesh, member, one_leader, wait_for_members};
 pub use ollama::{Ollama, OllamaLibrary};

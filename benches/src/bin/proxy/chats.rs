@@ -11,7 +11,6 @@ use benches::stand_in::{Behaviour, StandIn};
 use benches::{machine, quantile};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -260,8 +259,9 @@ fn start_member(program: &Path, seed: &str, section: &str) -> (SocketAddr, Gatew
     );
     let folder = TempDir::new().expect("a temporary folder");
     std::fs::write(folder.path().join("runtime.yaml"), settings).expect("a new folder is writable");
-    let mut command = Command::new(program);
+    let mut command = lab::program(program);
     command.arg("--config").arg(folder.path());
+    command.env("HOME", folder.path());
     let (address, process) = GatewayProcess::start(command, port, folder);
     wait_for_model(address);
     (address, process)
