@@ -5,6 +5,7 @@ mod answer_outcomes;
 pub(crate) mod batches;
 mod bystanders;
 mod canary;
+mod context_windows;
 pub(crate) mod continuity;
 mod copies;
 mod cuts;

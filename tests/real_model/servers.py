@@ -133,8 +133,8 @@ class OllamaServers(LlamaServers):
             wait_for("the model is unloaded", lambda port=port: not json.loads(get(port, "/api/ps")[1])["models"])
 
 
-def start_ollama(port, folder):
-    variables = {"HOME": folder, "OLLAMA_HOST": f"127.0.0.1:{port}", "OLLAMA_NOPRUNE": "1"}
+def start_ollama(port, folder, **more_variables):
+    variables = {"HOME": folder, "OLLAMA_HOST": f"127.0.0.1:{port}", "OLLAMA_NOPRUNE": "1", **more_variables}
     return start(["ollama", "serve"], port, "/api/version", **variables)
 
 

@@ -1,5 +1,6 @@
 //! Diagnosis of a node and its mesh: checks for common problems, each with its solution.
 
+mod context_windows;
 mod sleep_trial;
 mod slots;
 
@@ -67,6 +68,7 @@ pub async fn all_checks(daemon: &DaemonClient) -> Result<Vec<Check>, ClientError
     checks.extend(source(&seen));
     checks.extend([settings(&seen), agents(&seen), models(&seen, &servers)]);
     checks.extend(slots::guessed(&servers));
+    checks.extend(context_windows::unequal(&servers));
     checks.extend(certificate(&seen));
     if let Some(mesh) = seen.status.mesh.as_ref().filter(|_| !may_call_members) {
         checks.extend([members(mesh), versions(mesh), unchecked_connections()]);

@@ -1,5 +1,6 @@
 //! How well a server fits a request, by its list and by how earlier requests ended.
 
+pub(crate) mod context_window;
 pub(crate) mod vectors;
 
 use crate::catalog::model_list::product;
@@ -7,6 +8,7 @@ use crate::health::record::{PauseState, covers};
 use crate::names::{self, NameMatch};
 use crate::request::Wanted;
 use astromesh_core::api::{Model, ModelServer, NodeServers};
+use astromesh_core::model_api::ModelApi;
 use maia::selector::MAX_SLOTS;
 use serde_json::Value;
 use std::cmp::Ordering;
@@ -27,6 +29,8 @@ pub(crate) struct ServerFit {
     /// What it may have to remove from its memory.
     pub(crate) swap: u8,
     pub(crate) uses_tls: bool,
+    /// The context window in tokens that an Ollama server gives the model by default, if that is known.
+    pub(crate) default_window: Option<u64>,
 }
 
 /// How well a node fits: as its best server does.
@@ -108,6 +112,7 @@ impl ServerFit {
                 .url
                 .as_ref()
                 .is_some_and(|url| url.starts_with("https:")),
+            default_window: server.default_windows.get(listed).copied(),
         })
     }
 
@@ -148,11 +153,15 @@ fn has_window(server: &ModelServer, listed: &str, wanted: Option<u64>) -> bool {
     }
 }
 
+/// Whether the list of the server's node says that the server does not offer the `api`.
+pub(crate) fn lacks_api(server: &ModelServer, api: ModelApi) -> bool {
+    !server.apis.is_empty() && !server.apis.iter().any(|name| name == api.name())
+}
+
 /// What the list says about earlier requests.
 fn listed_pause(server: &ModelServer, listed: &str, wanted: &Wanted) -> PauseState {
-    let mut apis = server.apis.iter();
-    let lacks_api = !server.apis.is_empty() && !apis.any(|api| api == wanted.api.name())
-        || wanted.is_unreadable_for(product(&server.models));
+    let lacks_api =
+        lacks_api(server, wanted.api) || wanted.is_unreadable_for(product(&server.models));
     let is_paused = match &server.pauses {
         Some(pauses) => pauses.iter().any(|scope| covers(scope, wanted)),
         None => server.trouble.is_some() || server.paused.contains(listed),
@@ -182,7 +191,11 @@ impl NodeFit {
                 Ordering::Less => one,
                 Ordering::Greater => other,
                 Ordering::Equal => Self {
-                    best: one.best.min(other.best),
+                    best: ServerFit {
+                        // The node sends a long prompt to that server.
+                        default_window: one.best.default_window.max(other.best.default_window),
+                        ..one.best.min(other.best)
+                    },
                     servers: one.servers + other.servers,
                     slots: one.slots.zip(other.slots).map(|(one, other)| SlotWeight {
                         count: one.count + other.count,
@@ -214,6 +227,7 @@ impl NodeFit {
             warm_up: 0,
             swap: 0,
             uses_tls: false,
+            default_window: None,
         },
         servers: 1,
         slots: None,
@@ -225,7 +239,6 @@ mod tests {
     use super::*;
     use crate::catalog::model_list::model;
     use astromesh_core::api::PauseScope;
-    use astromesh_core::model_api::ModelApi;
     use std::collections::BTreeMap;
 
     fn wanted(model: &str) -> Wanted {

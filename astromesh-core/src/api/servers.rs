@@ -195,6 +195,10 @@ pub struct ModelServer {
     /// Those of them that were loaded for a request with a window of its own (`num_ctx`).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub own_windows: BTreeSet<String>,
+    /// The context window in tokens with which an Ollama server has last loaded each model for requests without `num_ctx`. It stays
+    /// known after the model has left the memory.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub default_windows: BTreeMap<String, u64>,
     /// Models for which it takes no requests for a while, because a rate limit is reached or it is overloaded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub paused: BTreeSet<String>,

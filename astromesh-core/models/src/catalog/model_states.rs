@@ -53,6 +53,8 @@ struct LastAnswers {
     finished_loads: u64,
     /// The models that were loaded for a request with a window of its own.
     own_windows: BTreeSet<String>,
+    /// The window that each model had when it was last in memory for other requests. Ollama does not say it before it loads the model.
+    default_windows: BTreeMap<String, u64>,
     /// Whether all models have left the memory before their time.
     may_have_restarted: bool,
 }
@@ -103,6 +105,7 @@ impl ModelStates {
                     .any(expires_later);
             }
             (answers.loaded, answers.is_loading) = (loaded, false);
+            answers.remember_default_windows();
         }
     }
 
@@ -212,15 +215,37 @@ impl ModelStates {
             if answers.must_load(name) {
                 server.unloaded.insert(id.clone());
             }
-            let mut own_windows = answers.own_windows.iter();
-            if own_windows.any(|other| names::is_same(other, name)) {
+            if answers.has_own_window(name) {
                 server.own_windows.insert(id.clone());
+            }
+            if let Some(window) = find(&answers.default_windows, name) {
+                server.default_windows.insert(id.clone(), *window);
             }
         }
     }
 }
 
 impl LastAnswers {
+    fn has_own_window(&self, model: &str) -> bool {
+        let mut own_windows = self.own_windows.iter();
+        own_windows.any(|name| names::is_same(name, model))
+    }
+
+    /// Takes the windows from the models in memory, and forgets those of deleted models.
+    fn remember_default_windows(&mut self) {
+        let Some(loaded) = &self.loaded else { return };
+        self.default_windows
+            .retain(|name, _| self.models.contains_key(name) || loaded.contains_key(name));
+        for (name, entry) in loaded {
+            let window = entry.get("context_length").and_then(Value::as_u64);
+            if let Some(window) = window.filter(|window| *window > 0)
+                && !self.has_own_window(name)
+            {
+                self.default_windows.insert(name.clone(), window);
+            }
+        }
+    }
+
     fn must_load(&self, model: &str) -> bool {
         let loaded = self.loaded.as_ref();
         loaded.is_some_and(|loaded| !loaded.keys().any(|name| names::is_same(name, model)))
@@ -261,7 +286,7 @@ fn entries(list: &[u8]) -> Option<Entries> {
 }
 
 /// A name without a tag means the tag `latest`. The model of a request may have been stored by either name.
-fn find<'a>(entries: &'a Entries, name: &str) -> Option<&'a Map<String, Value>> {
+fn find<'a, T>(entries: &'a BTreeMap<String, T>, name: &str) -> Option<&'a T> {
     let same = || {
         entries
             .iter()

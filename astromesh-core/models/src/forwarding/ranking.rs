@@ -1,7 +1,7 @@
 //! Ranks the nodes for a request to a model, and remembers how its attempts have ended.
 
 use crate::endpoint::error_response::retry_after;
-use crate::fit::NodeFit;
+use crate::fit::{NodeFit, context_window};
 use crate::forwarding::target::ModelTarget;
 use crate::health::record::{Cause, NewPause, announce_pause};
 use crate::health::verdict;
@@ -13,7 +13,7 @@ use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{Ranking, Reason, Rejection, Routed, Session, can_take_over, penalty};
 use hyper::StatusCode;
 use maia::NodeId;
-use maia::selector::{Candidate, Health, LowestCost, Selector};
+use maia::selector::{Candidate, Candidates, Health, LowestCost, Selector};
 use std::cmp::Reverse;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,6 +51,8 @@ impl Ranking for ModelTarget<'_> {
         } else if fit.best.is_paid_fallback() && !self.request.was_refused && self.has_unpaid_node()
         {
             member.preference += penalty::PAID_FALLBACK;
+        } else if self.prefers_other_window(&fit) {
+            member.preference += penalty::CONTEXT_WINDOW;
         }
         member.servers = fit.servers;
         member.slots = fit.slots.map(|slots| slots.count);
@@ -128,23 +130,41 @@ impl ModelTarget<'_> {
         fit.best.is_ready() && !history.has_left(&self.request, Instant::now())
     }
 
-    /// Whether a healthy node is ready without a paid fallback. A penalty outranks health, so without such a node it would put suspect
-    /// and ejected nodes before the fallback.
+    /// Whether a healthy node is ready without a paid fallback.
     fn has_unpaid_node(&self) -> bool {
+        let nodes = self.candidates();
+        nodes.iter().any(|node| self.unpaid_fit(&node).is_some())
+    }
+
+    /// Whether other nodes come before one with this `fit` because of their context windows.
+    fn prefers_other_window(&self, fit: &NodeFit) -> bool {
+        // After a refusal, a paid fallback has no penalty, and would come before a small window.
+        if self.request.was_refused || !self.fits.lock().has_default_window {
+            return false;
+        }
+        let windows = || {
+            let nodes = self.candidates();
+            let fits = nodes.iter().filter_map(|node| self.unpaid_fit(&node));
+            fits.filter_map(|fit| fit.best.default_window).collect()
+        };
+        context_window::comes_later(&fit.best, &self.request, &self.providers().client, windows)
+    }
+
+    fn candidates(&self) -> Candidates {
         let replicas = self.models.context.loads.replicas(&self.request.kind());
         let nodes = self.models.router.network.nodes_with(Service::Inference);
-        nodes.with_replicas(replicas).iter().any(|node| {
-            let is_healthy = can_take_over(&node)
-                && !node.load.is_delayed()
-                && matches!(node.health(), Health::Healthy | Health::HalfOpen);
-            let Some(fit) = self
-                .fit(&node)
-                .filter(|fit| fit.best.name <= self.worst_name)
-            else {
-                return false;
-            };
-            is_healthy && !fit.best.is_paid_fallback() && self.is_ready(node.id(), &fit)
-        })
+        nodes.with_replicas(replicas)
+    }
+
+    /// The fit of a node that is healthy, and ready without a paid fallback. A penalty outranks health, so only such a node is a reason to give
+    /// others one. Otherwise suspect and ejected nodes would come before those.
+    fn unpaid_fit(&self, node: &Candidate<'_>) -> Option<NodeFit> {
+        let is_healthy = can_take_over(node)
+            && !node.load.is_delayed()
+            && matches!(node.health(), Health::Healthy | Health::HalfOpen);
+        let fit = self.fit(node)?;
+        let is_unpaid = fit.best.name <= self.worst_name && !fit.best.is_paid_fallback();
+        (is_healthy && is_unpaid && self.is_ready(node.id(), &fit)).then_some(fit)
     }
 
     /// The node that speaks with a voice to a client, as [`Providers`] choose the server.

@@ -26,7 +26,14 @@ pub(crate) struct PromptText {
     tools: Option<Bytes>,
     /// The JSON of the system prompt and of the messages.
     parts: Vec<Bytes>,
-    prompt: OnceLock<Prompt>,
+    hashed: OnceLock<HashedText>,
+}
+
+#[derive(Debug)]
+struct HashedText {
+    prompt: Prompt,
+    /// How many of its bytes stand for pictures, sound and files.
+    media_bytes: usize,
 }
 
 impl PromptText {
@@ -35,23 +42,38 @@ impl PromptText {
             scope,
             tools,
             parts,
-            prompt: OnceLock::new(),
+            hashed: OnceLock::new(),
         }
     }
 
     pub(super) fn prompt(&self) -> &Prompt {
-        self.prompt.get_or_init(|| {
-            let mut prompt = Prompt::new(&self.scope);
-            prompt.push(self.tools.as_deref().unwrap_or_default());
+        &self.hashed().prompt
+    }
+
+    /// The length without pictures, sound and files.
+    pub(super) fn text_bytes(&self) -> usize {
+        let hashed = self.hashed();
+        hashed.prompt.bytes().saturating_sub(hashed.media_bytes)
+    }
+
+    fn hashed(&self) -> &HashedText {
+        self.hashed.get_or_init(|| {
+            let mut hashed = HashedText {
+                prompt: Prompt::new(&self.scope),
+                media_bytes: 0,
+            };
+            hashed
+                .prompt
+                .push(self.tools.as_deref().unwrap_or_default());
             for part in &self.parts {
                 // The body is valid JSON, so only the depth can end this early.
                 drop(push_texts(
                     &mut JsonReader::new(part),
-                    &mut prompt,
+                    &mut hashed,
                     MAX_DEPTH,
                 ));
             }
-            prompt
+            hashed
         })
     }
 }
@@ -60,30 +82,32 @@ impl PromptText {
 /// leave out thoughts.
 fn push_texts(
     reader: &mut JsonReader<'_>,
-    prompt: &mut Prompt,
+    hashed: &mut HashedText,
     depth_left: usize,
 ) -> Result<(), InvalidJson> {
     let Some(depth_left) = depth_left.checked_sub(1) else {
         return Err(reader.invalid("the value is nested too deeply"));
     };
     match reader.peek()? {
-        Peek::String => push_string(reader, prompt),
-        Peek::Array => reader.array(|reader| push_texts(reader, prompt, depth_left)),
+        Peek::String => push_string(reader, &mut hashed.prompt),
+        Peek::Array => reader.array(|reader| push_texts(reader, hashed, depth_left)),
         Peek::Object => reader.object(|reader, name| match name {
             "text" | "content" | "output" | "tool_calls" | "function" => {
-                push_texts(reader, prompt, depth_left)
+                push_texts(reader, hashed, depth_left)
             }
             // The arguments of a call of a tool, as a text or as an object.
-            "arguments" | "input" => next_json(reader).map(|json| prompt.push(json.as_bytes())),
+            "arguments" | "input" => {
+                next_json(reader).map(|json| hashed.prompt.push(json.as_bytes()))
+            }
             "image_url" | "images" | "input_audio" | "source" | "file" | "file_data" => {
-                next_json(reader).map(|json| push_medium(json, prompt))
+                next_json(reader).map(|json| push_medium(json, hashed))
             }
             _ => reader.skip(),
         }),
         // The id of a token. Its four bytes are about as many as those of its text.
         peek if peek.is_num() => {
             let id: u32 = next_json(reader)?.parse().unwrap_or_default();
-            prompt.push(&id.to_le_bytes());
+            hashed.prompt.push(&id.to_le_bytes());
             Ok(())
         }
         _ => reader.skip(),
@@ -100,10 +124,11 @@ fn push_string(reader: &mut JsonReader<'_>, prompt: &mut Prompt) -> Result<(), I
     Ok(())
 }
 
-fn push_medium(json: &str, prompt: &mut Prompt) {
+fn push_medium(json: &str, hashed: &mut HashedText) {
     if !matches!(json, "null" | "[]") {
         let hash = xxh3_64(json.as_bytes()).to_le_bytes();
-        prompt.push(&hash.repeat(MEDIUM_BYTES / hash.len()));
+        hashed.prompt.push(&hash.repeat(MEDIUM_BYTES / hash.len()));
+        hashed.media_bytes += MEDIUM_BYTES;
     }
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct NodeFits {
     pub(crate) mixed: Arc<Vec<NodeId>>,
     /// Whether a server with the model has shown that its slots share one context.
     pub(crate) has_shared_context: bool,
+    /// Whether the context window of one of the nodes is known.
+    pub(crate) has_default_window: bool,
 }
 
 /// What is known of the other nodes.
@@ -80,6 +82,8 @@ impl NodeFits {
             has_shared_context: servers.any(|server| {
                 server.shares_context && names::find(server, &wanted.model).is_some()
             }),
+            has_default_window: (by_node.values().flatten())
+                .any(|fit| fit.best.default_window.is_some()),
             mixed: Arc::new(mixed.map(|(id, ..)| id.clone()).collect()),
             best_present_name: names.clone().min(),
             best_name: names.chain(removed).min(),

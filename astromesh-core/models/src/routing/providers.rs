@@ -12,7 +12,7 @@ use crate::catalog::model_list::{LastNames, RETRY_INTERVAL, TTL, model};
 use crate::endpoint::client::ProviderClient;
 use crate::endpoint::own_mesh::OwnMesh;
 use crate::fit::vectors::VectorSources;
-use crate::fit::{NodeFit, ServerFit, SlotWeight};
+use crate::fit::{NodeFit, ServerFit, SlotWeight, context_window};
 use crate::health::record::PauseState;
 use crate::names::{self, NameMatch};
 use crate::provider::{Provider, trace_names};
@@ -38,8 +38,8 @@ use tokio::time::{Instant, timeout};
 /// How long `GET /v1/models` waits for providers that have never listed their models.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// More than any [`ServerFit::preference`].
-const WITHOUT_CONVERSATION: u8 = 8;
+/// More than all other reasons against a server together.
+const WITHOUT_CONVERSATION: u8 = 16;
 
 /// All providers of this node.
 #[derive(Debug)]
@@ -208,7 +208,11 @@ impl Providers {
         if !is_new_here || may_be_own_error {
             fit.pause = PauseState::Paused;
         }
-        server.preference = fit.preference();
+        // The context window only orders servers that are otherwise equal.
+        server.preference = 2 * fit.preference();
+        if self.prefers_other_window(request, wanted, worst, &fit) {
+            server.preference += 1;
+        }
         if is_away || self.servers.lacks_conversation(request, server) {
             server.preference += WITHOUT_CONVERSATION;
         }
@@ -223,6 +227,22 @@ impl Providers {
         let mut fit = provider.fit(wanted, now)?;
         fit.is_fallback = self.is_fallback(provider, fit.name);
         Some(fit)
+    }
+
+    /// Whether other servers come before one with this `fit` because of their context windows.
+    fn prefers_other_window(
+        &self,
+        request: &ModelRequest,
+        wanted: &Wanted,
+        worst: NameMatch,
+        fit: &ServerFit,
+    ) -> bool {
+        let windows = || {
+            let fits = self.ready(wanted, worst).map(|(_, other)| other);
+            let equals = fits.filter(|other| other.is_fallback == fit.is_fallback);
+            equals.filter_map(|other| other.default_window).collect()
+        };
+        context_window::comes_later(fit, request, &self.client, windows)
     }
 
     /// Paid services and local servers do not share the work. The kind of the first provider in the file gets it.
@@ -374,6 +394,7 @@ impl Providers {
             warm_up: 0,
             swap: 0,
             uses_tls: false,
+            default_window: None,
         });
         NodeFit::of(fits.chain(echo.map(|fit| (fit, Some(SlotWeight::new(None, true))))))
     }

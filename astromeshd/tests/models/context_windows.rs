@@ -1,0 +1,326 @@
+//! Ollama servers that load one model with different context windows.
+
+use super::tls::authority;
+use crate::program;
+use crate::support::{CHAT, Reports, STEADY, TestNode, eventually, post, post_with, settle};
+use astromeshd::Daemon;
+use futures_util::future::join_all;
+use hyper::Method;
+use lab::servers::raw::{Mock, answer};
+use lab::servers::scripted::{MockServer, reply, reply_json, text_response};
+use lab::{DaemonProcess, free_port, spec};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const SMALL: u64 = 4_096;
+const LARGE: u64 = 32_768;
+
+/// Longer than a node keeps what an idle Ollama has said of its memory.
+const REFRESH: Duration = Duration::from_secs(30);
+
+/// A stand-in for Ollama with the model `m`. It answers with its name, and never to a prompt with the word `hang`.
+struct Ollama {
+    name: &'static str,
+    server: MockServer,
+    /// The window of the model in memory; 0 if it is not there.
+    loaded: Arc<AtomicU64>,
+    fails: Arc<AtomicBool>,
+}
+
+impl Ollama {
+    async fn start(name: &'static str, window: u64) -> Self {
+        let loaded = Arc::new(AtomicU64::new(window));
+        let fails = Arc::new(AtomicBool::new(false));
+        let (memory, is_failing) = (Arc::clone(&loaded), Arc::clone(&fails));
+        let server = MockServer::with_list(move |request, _| {
+            let size = memory.load(Ordering::Relaxed);
+            let model = json!({"name": "m:latest", "context_length": size});
+            let answer = match request.path.as_str() {
+                "/v1/models" => json!({"data": [{"id": "m:latest", "owned_by": "library"}]}),
+                "/api/tags" => json!({"models": [{"name": "m:latest"}]}),
+                "/api/ps" => json!({"models": Vec::from_iter((size > 0).then_some(model))}),
+                _ if request.method == Method::GET => return reply(404, "text/plain", ""),
+                _ if is_failing.load(Ordering::Relaxed) => return reply(503, "text/plain", "busy"),
+                _ if request.body.contains("hang") => return None,
+                path => {
+                    let own_window = request.json()["options"]["num_ctx"].as_u64();
+                    memory.store(own_window.unwrap_or(window), Ordering::Relaxed);
+                    if path == CHAT {
+                        return text_response(name);
+                    }
+                    json!({"message": {"role": "assistant", "content": name}, "done": true})
+                }
+            };
+            reply_json(200, &answer)
+        });
+        Self {
+            name,
+            server: server.await,
+            loaded,
+            fails,
+        }
+    }
+
+    fn provider(&self) -> String {
+        let (name, url) = (self.name, self.server.url(""));
+        format!("{{name: {name}, type: ollama, base_url: '{url}', parallel: 1}}")
+    }
+}
+
+/// Who chooses between the servers.
+#[derive(Clone, Copy, Debug)]
+enum Layout {
+    /// A gateway, before a node for each server.
+    Gateway,
+    /// The node of the first server, beside a node for each other one.
+    OwnServer,
+    /// One node with all servers.
+    OneNode,
+    /// The same behind a gateway.
+    GatewayAndOneNode,
+}
+
+const LAYOUTS: [Layout; 4] = [
+    Layout::Gateway,
+    Layout::OwnServer,
+    Layout::OneNode,
+    Layout::GatewayAndOneNode,
+];
+
+/// Clients call the first node.
+async fn mesh(layout: Layout, servers: &[&Ollama]) -> Vec<Daemon> {
+    let providers: Vec<_> = servers.iter().map(|it| it.provider()).collect();
+    let mut groups: Vec<&[String]> = match layout {
+        Layout::Gateway | Layout::OwnServer => providers.chunks(1).collect(),
+        Layout::OneNode | Layout::GatewayAndOneNode => vec![&providers],
+    };
+    if matches!(layout, Layout::Gateway | Layout::GatewayAndOneNode) {
+        groups.insert(0, &[]);
+    }
+    let mut nodes: Vec<Daemon> = Vec::new();
+    for group in groups {
+        let mut node = TestNode::new(&format!("node-{}", nodes.len()))
+            .mesh(STEADY)
+            .limits("inference_first_byte_timeout: 40")
+            .seeds(&Vec::from_iter(nodes.first()));
+        node = match group {
+            [] => node.services("agents: false, inference: false"),
+            _ => node.providers(group),
+        };
+        nodes.push(node.start().await);
+    }
+    settle(&nodes.iter().collect::<Vec<_>>()).await;
+    nodes[0].get_json("/v1/models").await;
+    sleep(REFRESH).await;
+    nodes
+}
+
+/// A chat with about so many tokens of text.
+fn chat(tokens: usize) -> Value {
+    json!({"model": "m", "messages": [{"role": "user", "content": "the ".repeat(tokens)}]})
+}
+
+/// The servers that answer when twelve people send such a request at once.
+async fn answering(node: &Daemon, path: &str, request: &Value) -> Vec<String> {
+    let ask = async |person: usize| {
+        let mut request = request.clone();
+        let first = json!({"role": "user", "content": format!("I am person {person}.")});
+        request["messages"].as_array_mut().unwrap().insert(0, first);
+        request["stream"] = false.into();
+        let answer = post(node, path, &request.to_string()).await;
+        assert_eq!(answer.status, 200, "{}", answer.detail());
+        let answer: Value = answer.json().unwrap();
+        let message = answer.get("message");
+        let message = message.unwrap_or(&answer["choices"][0]["message"]);
+        message["content"].as_str().unwrap().to_owned()
+    };
+    let names = BTreeSet::from_iter(join_all((0..12).map(ask)).await);
+    Vec::from_iter(names)
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn only_the_text_of_a_chat_takes_it_to_the_larger_window() {
+    let with = |mut request: Value, field: &str, value: Value| {
+        request[field] = value;
+        request
+    };
+    let picture = json!({"type": "image_url", "image_url": {"url": "A".repeat(4_000)}});
+    let pictures = json!([{"role": "user", "content": vec![picture; 6]}]);
+    let tools = json!([{"type": "function", "function": {"description": "the ".repeat(5_000)}}]);
+    let own_window = json!({"num_ctx": 16_384});
+    let (large, both) = (&["large"][..], &["large", "small"][..]);
+    let cases = [
+        ("short", CHAT, chat(500), both),
+        ("long", CHAT, chat(5_000), large),
+        ("too long for both", CHAT, chat(33_000), large),
+        ("Ollama's API", "/api/chat", chat(5_000), large),
+        ("tools", CHAT, with(chat(1), "tools", tools), large),
+        ("pictures", CHAT, with(chat(1), "messages", pictures), both),
+        (
+            "max_tokens",
+            CHAT,
+            with(chat(500), "max_tokens", 30_000.into()),
+            both,
+        ),
+        (
+            "num_ctx",
+            "/api/chat",
+            with(chat(5_000), "options", own_window),
+            both,
+        ),
+    ];
+    for layout in LAYOUTS {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&small, &large]).await;
+        for (name, path, request, expected) in &cases {
+            if request.get("options").is_some() {
+                // Otherwise the server that has loaded the model with this window first gets all requests.
+                for server in [&small, &large] {
+                    server.loaded.store(16_384, Ordering::Relaxed);
+                }
+                sleep(REFRESH).await;
+            }
+            let servers = answering(&nodes[0], path, request).await;
+            assert_eq!(servers, *expected, "{name}, {layout:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn servers_with_equal_windows_share_long_chats() {
+    for layout in LAYOUTS {
+        let one = Ollama::start("one", SMALL).await;
+        let two = Ollama::start("two", SMALL).await;
+        let nodes = mesh(layout, &[&one, &two]).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["one", "two"], "{layout:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_window_stays_known_when_its_model_is_unloaded_or_has_another_window() {
+    for layout in LAYOUTS {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&small, &large]).await;
+        large.loaded.store(0, Ordering::Relaxed);
+        sleep(REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["large"], "{layout:?}");
+
+        // Only the small server takes this request, and loads the model with the largest window of all.
+        let mut request = chat(1);
+        request["options"] = json!({"num_ctx": 2 * LARGE});
+        let headers = [(
+            "x-astromesh-provider".parse().unwrap(),
+            "small".parse().unwrap(),
+        )];
+        let (url, headers) = (nodes[0].url(), headers.into_iter().collect());
+        request["stream"] = false.into();
+        post_with(&url, "/api/chat", &request.to_string(), headers).await;
+        assert_eq!(small.loaded.load(Ordering::Relaxed), 2 * LARGE);
+        sleep(REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(33_000)).await;
+        assert_eq!(servers, ["large"], "{layout:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn the_small_window_answers_when_the_large_one_fails() {
+    for layout in LAYOUTS {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&small, &large]).await;
+        large.fails.store(true, Ordering::Relaxed);
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["small"], "{layout:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_chat_takes_the_small_window_before_its_wait_for_the_large_one_times_out() {
+    for layout in LAYOUTS {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&small, &large]).await;
+        let endless = chat(5_000).to_string().replacen("the", "hang", 1);
+        let later = async {
+            sleep(Duration::from_secs(1)).await;
+            let start = Instant::now();
+            let answer = post(&nodes[0], CHAT, &chat(5_000).to_string()).await;
+            (answer, start.elapsed())
+        };
+        let (answer, waited) = tokio::select! {
+            _ = post(&nodes[0], CHAT, &endless) => panic!("the slot has become free, {layout:?}"),
+            later = later => later,
+        };
+        let answer: Value = answer.json().unwrap();
+        let server = &answer["choices"][0]["message"]["content"];
+        assert_eq!(server, "small", "{answer}, {layout:?}");
+        assert_eq!(waited.as_secs(), 10, "{layout:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_small_window_sends_no_chat_to_a_paid_service() {
+    for is_fallback in [true, false] {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let gateway = TestNode::new("gateway").mesh(STEADY);
+        let gateway = gateway
+            .services("agents: false, inference: false")
+            .start()
+            .await;
+        let mut nodes = Vec::new();
+        for server in [&small, &large] {
+            let node = TestNode::new(server.name).mesh(STEADY).seed(&gateway);
+            nodes.push(node.provider(&server.provider()).start().await);
+        }
+
+        let (trusted, acceptor) = authority();
+        let paid = Mock::with_tls(&["m"], acceptor).await;
+        let completion = r#"{"choices":[{"message":{"content":"paid"},"finish_reason":"stop"}]}"#;
+        paid.respond_with(vec![answer(200, completion)]);
+        let paid_url = format!("https://localhost:{}/v1", paid.address.port());
+        let mut providers = vec![format!(
+            "{{name: paid, base_url: '{paid_url}', models: [m]}}"
+        )];
+        if is_fallback {
+            let url = small.server.url("/v1");
+            providers.insert(
+                0,
+                format!("{{name: own, base_url: '{url}', models: [other]}}"),
+            );
+        }
+        // Only a process can be told which certificates to trust.
+        let mut command = program();
+        command.env("SSL_CERT_FILE", trusted.path());
+        let port = free_port(&["127.0.0.1"]);
+        let api = format!("host: 127.0.0.1, port: {port}");
+        let spec = spec("paid", &api, "", STEADY, &[&gateway.url()]);
+        let spec = format!("{spec}  providers: [{}]\n", providers.join(", "));
+        let url = format!("http://127.0.0.1:{port}");
+        let _paid_node = DaemonProcess::start(command, "paid", &url, &spec).await;
+        eventually("the gateway knows all servers", async || {
+            let servers = gateway.get_json("/v1/mesh/servers").await.to_string();
+            servers.matches("default_windows").count() == 2 && servers.contains(&paid_url)
+        })
+        .await;
+
+        assert_eq!(answering(&gateway, CHAT, &chat(5_000)).await, ["large"]);
+        if is_fallback {
+            large.fails.store(true, Ordering::Relaxed);
+            assert_eq!(answering(&gateway, CHAT, &chat(5_000)).await, ["small"]);
+        }
+    }
+}
