@@ -154,6 +154,10 @@ impl Providers {
             let holder = self
                 .ready(&choices.wanted, worst)
                 .find(|(provider, _)| provider.slots.has(permit));
+            // A reservation does not say how long the prompt is.
+            let holder = holder.filter(|(_, fit)| {
+                !self.prefers_other_window(request, &choices.wanted, worst, fit)
+            });
             choices.home = holder.map(|(provider, _)| provider.name());
         }
         let mut dispatch = Dispatch {
