@@ -101,7 +101,7 @@ model_apis! {
     /// OpenAI's speech from text.
     Speech = "audio/speech" {
         method: Method::POST, path: "/v1/audio/speech", other_paths: &[], dialect: Dialect::OpenAi,
-        offered_by: &[OpenAi, Compatible], is_extension: false, for_other_servers: None,
+        offered_by: &[OpenAi, Compatible, Ollama], is_extension: false, for_other_servers: None,
         needs_model: true, operation: "speech", work: Work::Generation,
         stream: Stream::Events, keep_alive: true, tokens: Tokens::Usage,
         text: None,
@@ -137,7 +137,7 @@ model_apis! {
     /// OpenAI's English text from recordings in other languages.
     Translations = "audio/translations" {
         method: Method::POST, path: "/v1/audio/translations", other_paths: &[], dialect: Dialect::OpenAi,
-        offered_by: &[OpenAi, Compatible], is_extension: false, for_other_servers: None,
+        offered_by: &[OpenAi, Compatible, Ollama], is_extension: false, for_other_servers: None,
         needs_model: true, operation: "transcription", work: Work::Generation,
         stream: Stream::Events, keep_alive: true, tokens: Tokens::Usage,
         text: None,
@@ -347,6 +347,24 @@ model_apis! {
         offered_by: &[Compatible], is_extension: true, for_other_servers: None,
         needs_model: true, operation: "embeddings", work: Work::Vectors,
         stream: Stream::None, keep_alive: false, tokens: Tokens::None,
+        text: None,
+    }
+
+    /// Typed questions to a decision model, as Ollama, llama.cpp, vLLM and SGLang serve them.
+    SystemOne = "systemone" {
+        method: Method::POST, path: "/v1/systemone", other_paths: &[], dialect: Dialect::OpenAi,
+        offered_by: &[Compatible, Ollama], is_extension: true, for_other_servers: None,
+        needs_model: true, operation: "decision", work: Work::Scores,
+        stream: Stream::None, keep_alive: false, tokens: Tokens::Usage,
+        text: None,
+    }
+
+    /// OpenAI's Decisions: typed questions to a decision model.
+    Decisions = "decisions" {
+        method: Method::POST, path: "/v1/decisions", other_paths: &[], dialect: Dialect::OpenAi,
+        offered_by: &[OpenAi, Compatible], is_extension: true, for_other_servers: None,
+        needs_model: true, operation: "decision", work: Work::Scores,
+        stream: Stream::None, keep_alive: false, tokens: Tokens::Usage,
         text: None,
     }
 }

@@ -7,6 +7,10 @@ use hyper::{HeaderMap, Method};
 use lab::servers::scripted::{MockServer, reply, reply_json};
 use maia::key::{Key, Keys};
 use serde_json::{Value, json};
+use std::net::SocketAddr;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
 const EXTENSIONS: [&str; 6] = [
     "/completion",
@@ -236,4 +240,110 @@ async fn only_the_health_check_needs_no_token() {
     for (path, status) in [("/props", 401), ("/models", 401), ("/health", 200)] {
         assert_eq!(get(&node, path).await.status, status, "{path}");
     }
+}
+
+/// An Ollama with the model `m`. It has these routes for it, and answers all others as its router does.
+async fn ollama_with(routes: &'static [&str]) -> MockServer {
+    MockServer::with_list(move |request, _| match request.path.as_str() {
+        "/v1/models" => reply_json(200, &json!({"data": [{"id": "m", "owned_by": "library"}]})),
+        path if routes.contains(&path) => {
+            reply_json(200, &json!({"path": path, "body": request.body}))
+        }
+        _ => reply(404, "text/plain", "404 page not found"),
+    })
+    .await
+}
+
+fn ollama_provider(server: &MockServer) -> String {
+    let url = server.url("");
+    format!("{{name: home, type: ollama, base_url: '{url}'}}")
+}
+
+const LATER_ROUTES_OF_OLLAMA: [&str; 3] = [
+    "/v1/systemone",
+    "/v1/audio/speech",
+    "/v1/audio/translations",
+];
+
+#[tokio::test(start_paused = true)]
+async fn decisions_and_speech_reach_the_servers_that_have_them() {
+    let ollama = ollama_with(&LATER_ROUTES_OF_OLLAMA).await;
+    let vllm = server("vllm", "m").await;
+    for (provider, paths) in [
+        (ollama_provider(&ollama), &LATER_ROUTES_OF_OLLAMA[..]),
+        (
+            provider("p", &vllm, ""),
+            &["/v1/systemone", "/v1/decisions"],
+        ),
+    ] {
+        let nodes = mesh(&[provider]).await;
+        for path in paths {
+            let body = r#"{"model": "m", "input": "Is it late?"}"#;
+            assert_eq!(passed_on(&nodes[0], path, body).await, [*path, body]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_ollama_is_named_for_a_route_that_it_lacks_and_stays_healthy() {
+    let ollama = ollama_with(&["/v1/embeddings"]).await;
+    let nodes = mesh(&[ollama_provider(&ollama)]).await;
+    for path in LATER_ROUTES_OF_OLLAMA.into_iter().chain(["/v1/decisions"]) {
+        let answer = post(&nodes[0], path, r#"{"model": "m"}"#).await;
+        let expected = format!("by {path}: its providers (home) do not offer that API");
+        assert_eq!(answer.status, 400, "{path}");
+        assert!(answer.detail().contains(&expected), "{}", answer.detail());
+    }
+    passed_on(&nodes[0], "/v1/embeddings", r#"{"model": "m"}"#).await;
+    let status = nodes[1].get_json("/v1/system/status").await;
+    assert!(!status["providers"].to_string().contains("\"failed\""));
+}
+
+/// Passes connections on to the node at `target`, and turns `/v1/systemone` into a path that no node has.
+async fn hide_route(listener: TcpListener, target: SocketAddr) {
+    let mut connections = JoinSet::new();
+    while let Ok((client, _)) = listener.accept().await {
+        connections.spawn(async move {
+            let (mut from_client, mut to_client) = client.into_split();
+            let (mut from_node, mut to_node) = TcpStream::connect(target).await?.into_split();
+            let requests = async {
+                let mut buffer = vec![0; 65_536];
+                while let read @ 1.. = from_client.read(&mut buffer).await? {
+                    let part = String::from_utf8_lossy(&buffer[..read]);
+                    let part = part.replace("POST /v1/systemone", "POST /v1/systemtwo");
+                    to_node.write_all(part.as_bytes()).await?;
+                }
+                Ok(0)
+            };
+            tokio::try_join!(requests, tokio::io::copy(&mut from_node, &mut to_client))
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_node_is_named_for_a_route_that_it_lacks() {
+    let server = server("llamacpp", "m").await;
+    let gateway = steady_member("gateway", &[], "agents: false, inference: false").await;
+    let (listener, address) = (lab::listen(), lab::free_address());
+    let older = TestNode::new("older")
+        .mesh(STEADY)
+        .seed(&gateway)
+        .port(address.port())
+        .advertise(&format!("http://{}", listener.local_addr().unwrap()))
+        .provider(&provider(
+            "p",
+            &server,
+            "models: [m], apis: [chat/completions]",
+        ));
+    tokio::spawn(hide_route(listener, address));
+    let older = older.start().await;
+    settle(&[&gateway, &older]).await;
+
+    let answer = post(&gateway, "/v1/systemone", r#"{"model": "m"}"#).await;
+    let expected = "by /v1/systemone: its nodes (older) do not offer that API; upgrade them";
+    assert!(answer.detail().contains(expected), "{}", answer.detail());
+    assert_eq!(answer.status, 400);
+    let unknown = post(&gateway, "/v1/systemone", r#"{"model": "x"}"#).await;
+    assert_eq!(unknown.status, 404);
+    passed_on(&gateway, "/v1/chat/completions", r#"{"model": "m"}"#).await;
 }

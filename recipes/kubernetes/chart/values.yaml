@@ -101,6 +101,7 @@ ingress:
     - /v1/channels
     - /v1/chat
     - /v1/completions
+    - /v1/decisions
     - /v1/embeddings
     - /v1/files
     - /v1/images
@@ -110,6 +111,7 @@ ingress:
     - /v1/reranking
     - /v1/responses
     - /v1/runs
+    - /v1/systemone
     - /v2/rerank
 
 # For the Prometheus Operator. Add the namespace of Prometheus to networkPolicy.namespaces.

@@ -1,7 +1,7 @@
 //! Whether the mesh has the model of a request, for callers that must know it before the request runs.
 
 use crate::call::ModelCall;
-use crate::fit::ServerFit;
+use crate::fit::{ServerFit, lacks_api};
 use crate::names::{NameMatch, find_same};
 use crate::request::Wanted;
 use crate::{ApiFormat, ModelRequest, Models, Providers};
@@ -10,6 +10,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::report::health::text::some_of;
 use astromesh_core::text::excerpt;
 use astromesh_router::{FormerMembers, Need};
+use hyper::StatusCode;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -44,6 +45,23 @@ impl ModelCall {
         let message = format!("no available node has the model {model:?} ({reasons}): ask again");
         Err(ApiFormat::of(request.api).unavailable(&message, RETRY_AFTER))
     }
+
+    /// Replaces the 404 of nodes whose release lacks the route of the request. Their "there is nothing at this path" seems to be about the
+    /// node that the client has called.
+    pub(super) fn explain_missing_route(&self, request: &ModelRequest, response: &mut Response) {
+        if response.status() != StatusCode::NOT_FOUND || self.sender.origin.is_node() {
+            return;
+        }
+        let own = self
+            .models
+            .providers_for(self.sender.is_local)
+            .fit(&request.wanted());
+        if own.is_none_or(|fit| fit.best.name == NameMatch::Unlisted)
+            && let Some(message) = self.models.missing_route(request)
+        {
+            *response = ApiFormat::of(request.api).error(StatusCode::BAD_REQUEST, &message);
+        }
+    }
 }
 
 impl Models {
@@ -66,6 +84,32 @@ impl Models {
             self.advice_for_missing(request, providers).as_deref(),
             &known,
         )
+    }
+
+    /// The message if other nodes list the model, and none of them lists the API of the request for it.
+    fn missing_route(&self, request: &ModelRequest) -> Option<String> {
+        let (others, wanted) = (self.router.inventory.others(), request.wanted());
+        let mut names = BTreeSet::new();
+        for (_, node, _) in others.lists() {
+            for server in &node.models {
+                if !lists_model(server, &wanted) {
+                    continue;
+                }
+                if !lacks_api(server, request.api) {
+                    return None;
+                }
+                names.insert(node.node.clone());
+            }
+        }
+        if names.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "model {:?} is not available by {}: its nodes ({}) do not offer that API; upgrade them",
+            excerpt(&request.model),
+            request.api.path(),
+            some_of(&Vec::from_iter(names))
+        ))
     }
 
     /// What to do if the name of the model is right, and its server has stopped or has another name than the request says.
@@ -103,7 +147,11 @@ impl Models {
 
 /// A server of the `node` that lists the model.
 fn listing_server<'a>(node: &'a NodeServers, wanted: &Wanted) -> Option<&'a ModelServer> {
-    node.models.iter().find(|server| {
-        ServerFit::of(server, wanted).is_some_and(|fit| fit.name != NameMatch::Unlisted)
-    })
+    node.models
+        .iter()
+        .find(|server| lists_model(server, wanted))
+}
+
+fn lists_model(server: &ModelServer, wanted: &Wanted) -> bool {
+    ServerFit::of(server, wanted).is_some_and(|fit| fit.name != NameMatch::Unlisted)
 }

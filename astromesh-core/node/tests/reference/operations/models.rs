@@ -153,6 +153,8 @@ fn description(api: ModelApi) -> (&'static str, &'static str, Api) {
         Props => ("get_properties", "Get the settings of a server, without the folders of its files", LLAMA_CPP),
         InputTokens => ("count_input_tokens", "Count the tokens of a request for a response", OPENAI),
         LlamaEmbedding => ("llama_embedding", "Create embeddings in the format of llama.cpp", LLAMA_CPP),
+        SystemOne => ("system_one", "Ask a decision model typed questions about a state", LLAMA_CPP),
+        Decisions => ("create_decision", "Ask a decision model typed questions about an input", OPENAI),
     }
 }
 
