@@ -134,6 +134,7 @@ impl ModelCall {
         let forwarded = Request::from_parts(head, body);
         let routed = (models.router).route(origin, client, &job, &target, forwarded);
         let mut routed = routed.await;
+        self.explain_missing_route(request, &mut routed.response);
         if let Some(node) = target.ended(&routed) {
             if job.is_rest && !origin.is_node() {
                 models.context.outcomes.count("continued");
