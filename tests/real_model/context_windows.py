@@ -12,7 +12,16 @@ import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from servers import MODELFILE, ROOT, free_port, get, start, start_ollama, temporary_folder, wait_for
+from servers import (
+    MODELFILE,
+    ROOT,
+    free_port,
+    get,
+    start,
+    start_ollama,
+    temporary_folder,
+    wait_for,
+)
 
 PROGRAMS = pathlib.Path(sys.argv[1]) if sys.argv[1:] else ROOT / "target/debug"
 FOLDER = pathlib.Path(temporary_folder())
