@@ -60,7 +60,11 @@ fi
 # shellcheck disable=SC2016 # the inner shell expands these
 cover='mount=$1
     while shift && [[ $1 != -- ]]; do
-        [[ ! -d $1 ]] || "$mount" -t tmpfs -o mode=755 none "$1" || exit 3
+        # Another test may remove an empty folder at this moment.
+        if [[ -d $1 ]] && ! error=$("$mount" -t tmpfs -o mode=755 none "$1" 2>&1) && [[ -d $1 ]]; then
+            echo "cannot hide $1 from the test: $error" >&2
+            exit 3
+        fi
     done
     exec "${@:2}"'
 exec "$unshare" "${namespace[@]}" "$BASH" -c "$cover" launch.sh "$(tool mount)" "${folders[@]}" -- "$@"
