@@ -7,12 +7,14 @@ use std::process::Command;
 /// It hides the folders that no variable turns off.
 const LAUNCHER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../support/launch.sh");
 
-/// A command that runs `astromeshd` or `astromeshctl` at this absolute path, as on a machine without a node. It has no variables of this
+/// A command that runs `astromeshd` or `astromeshctl` at this path, as on a machine without a node. It has no variables of this
 /// process, no home folder and no `runtime.yaml` in its working folder, unless the caller sets them.
 pub fn program(path: impl AsRef<Path>) -> Command {
+    // The command has another working folder.
+    let path = std::path::absolute(path).unwrap();
     if cfg!(windows) {
         // Variables name all folders there. Those of the system stay, because programs need some of them for the network.
-        let mut command = Command::new(path.as_ref());
+        let mut command = Command::new(path);
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("ASTROMESH_") || text.contains("COLOR") {
@@ -24,7 +26,7 @@ pub fn program(path: impl AsRef<Path>) -> Command {
         return command;
     }
     let mut command = without_environment(LAUNCHER);
-    command.arg("--as-is").arg(path.as_ref());
+    command.arg("--as-is").arg(path);
     command
 }
 
