@@ -14,7 +14,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-FOLDERS = [Path(pwd.getpwuid(0).pw_dir, ".astromesh"), Path("/var/lib/astromesh"), Path("/etc/astromesh")]
+SETTINGS = Path("/etc/astromesh")
+FOLDERS = [Path(pwd.getpwuid(0).pw_dir, ".astromesh"), Path("/var/lib/astromesh"), SETTINGS]
 KEY = Path(__file__).resolve().parents[1] / "released/0.1.7/home/.astromesh/mesh.key"
 
 
@@ -67,16 +68,16 @@ def main(arguments):
     if os.geteuid() != 0 or subprocess.run(["unshare", "--mount", "true"], check=False).returncode != 0:
         print("this needs root, for a mount namespace", file=sys.stderr)
         return 3
-    missing = [folder for folder in FOLDERS if not folder.exists()]
-    for folder in missing:
-        folder.mkdir()
+    had_settings = SETTINGS.exists()
+    for folder in FOLDERS:
+        folder.mkdir(exist_ok=True)
     try:
         return subprocess.run(["unshare", "--mount", sys.executable, __file__, "--inside", *arguments], check=False).returncode
     finally:
-        for folder in missing:
-            # Scripts that run meanwhile have covered the folder of the service, and would lose that mount with it.
-            if folder != FOLDERS[1] and not any(folder.iterdir()):
-                folder.rmdir()
+        # The test of the package takes this folder for an installation. The others stay, because their removal would also end the mounts
+        # of scripts that run meanwhile.
+        if not had_settings and not any(SETTINGS.iterdir()):
+            SETTINGS.rmdir()
 
 
 if __name__ == "__main__":
