@@ -88,8 +88,9 @@ def main():
 
     short = ask_all("short chats", mini, 2)
     long = ask_all("long chats", mini, 14)
+    # A model that leaves the memory before the time that a node has seen looks like a restart. An idle node asks every 20 s.
     for port in ollamas.values():
-        post(port, "/api/generate", {"keep_alive": 0})
+        post(port, "/api/generate", {"keep_alive": "25s"})
     wait_for_servers("both servers have unloaded the model", mini, lambda server: MODEL in server.get("unloaded", []))
     long += ask_all("long chats after the model has left the memory", mini, 14)
     command = [PROGRAMS / "astromeshctl", "--url", f"http://127.0.0.1:{mini}", "doctor"]

@@ -29,6 +29,16 @@ struct Ollama {
     /// The window of the model in memory; 0 if it is not there.
     loaded: Arc<AtomicU64>,
     fails: Arc<AtomicBool>,
+    settings: Arc<Settings>,
+}
+
+/// What the owner of an Ollama changes.
+#[derive(Default)]
+struct Settings {
+    window: AtomicU64,
+    /// Whether it says that the model stays in memory for years.
+    keeps_model: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 impl Ollama {
@@ -36,9 +46,20 @@ impl Ollama {
         let loaded = Arc::new(AtomicU64::new(window));
         let fails = Arc::new(AtomicBool::new(false));
         let (memory, is_failing) = (Arc::clone(&loaded), Arc::clone(&fails));
+        let settings = Arc::new(Settings {
+            window: window.into(),
+            ..Settings::default()
+        });
+        let current = Arc::clone(&settings);
         let server = MockServer::with_list(move |request, _| {
+            if current.is_stopped.load(Ordering::Relaxed) {
+                return reply(502, "text/plain", "");
+            }
             let size = memory.load(Ordering::Relaxed);
-            let model = json!({"name": "m:latest", "context_length": size});
+            let mut model = json!({"name": "m:latest", "context_length": size});
+            if current.keeps_model.load(Ordering::Relaxed) {
+                model["expires_at"] = "2318-01-01T00:00:00Z".into();
+            }
             let answer = match request.path.as_str() {
                 "/v1/models" => json!({"data": [{"id": "m:latest", "owned_by": "library"}]}),
                 "/api/tags" => json!({"models": [{"name": "m:latest"}]}),
@@ -48,6 +69,7 @@ impl Ollama {
                 _ if request.body.contains("hang") => return None,
                 path => {
                     let own_window = request.json()["options"]["num_ctx"].as_u64();
+                    let window = current.window.load(Ordering::Relaxed);
                     memory.store(own_window.unwrap_or(window), Ordering::Relaxed);
                     if path == CHAT {
                         return text_response(name);
@@ -62,6 +84,7 @@ impl Ollama {
             server: server.await,
             loaded,
             fails,
+            settings,
         }
     }
 
@@ -93,6 +116,10 @@ const LAYOUTS: [Layout; 4] = [
 
 /// Clients call the first node.
 async fn mesh(layout: Layout, servers: &[&Ollama]) -> Vec<Daemon> {
+    mesh_with_timeout(layout, servers, 600).await
+}
+
+async fn mesh_with_timeout(layout: Layout, servers: &[&Ollama], seconds: u64) -> Vec<Daemon> {
     let providers: Vec<_> = servers.iter().map(|it| it.provider()).collect();
     let mut groups: Vec<&[String]> = match layout {
         Layout::Gateway | Layout::OwnServer => providers.chunks(1).collect(),
@@ -105,7 +132,7 @@ async fn mesh(layout: Layout, servers: &[&Ollama]) -> Vec<Daemon> {
     for group in groups {
         let mut node = TestNode::new(&format!("node-{}", nodes.len()))
             .mesh(STEADY)
-            .limits("inference_first_byte_timeout: 40")
+            .limits(&format!("inference_first_byte_timeout: {seconds}"))
             .seeds(&Vec::from_iter(nodes.first()));
         node = match group {
             [] => node.services("agents: false, inference: false"),
@@ -156,6 +183,7 @@ async fn only_the_text_of_a_chat_takes_it_to_the_larger_window() {
     let (large, both) = (&["large"][..], &["large", "small"][..]);
     let cases = [
         ("short", CHAT, chat(500), both),
+        ("fills most of the window", CHAT, chat(3_500), both),
         ("long", CHAT, chat(5_000), large),
         ("too long for both", CHAT, chat(33_000), large),
         ("Ollama's API", "/api/chat", chat(5_000), large),
@@ -235,6 +263,31 @@ async fn a_window_stays_known_when_its_model_is_unloaded_or_has_another_window()
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
+async fn a_server_that_restarts_with_a_larger_window_gets_long_chats_again() {
+    for layout in LAYOUTS {
+        for is_quick in [true, false] {
+            let raised = Ollama::start("raised", SMALL).await;
+            let large = Ollama::start("large", LARGE).await;
+            let settings = &raised.settings;
+            settings.keeps_model.store(is_quick, Ordering::Relaxed);
+            let nodes = mesh(layout, &[&raised, &large]).await;
+            if !is_quick {
+                settings.is_stopped.store(true, Ordering::Relaxed);
+                sleep(2 * REFRESH).await;
+                settings.is_stopped.store(false, Ordering::Relaxed);
+            }
+            settings.window.store(LARGE, Ordering::Relaxed);
+            raised.loaded.store(0, Ordering::Relaxed);
+            sleep(2 * REFRESH).await;
+
+            let waited = wait_beside_an_endless_chat(&nodes[0], "raised", layout).await;
+            assert!(waited < 10, "{waited} s, {layout:?}, quick: {is_quick}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_small_window_answers_when_the_large_one_fails() {
     for layout in LAYOUTS {
         let small = Ollama::start("small", SMALL).await;
@@ -248,27 +301,35 @@ async fn the_small_window_answers_when_the_large_one_fails() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn a_chat_takes_the_small_window_before_its_wait_for_the_large_one_times_out() {
+async fn a_chat_waits_only_briefly_for_the_large_window() {
     for layout in LAYOUTS {
-        let small = Ollama::start("small", SMALL).await;
-        let large = Ollama::start("large", LARGE).await;
-        let nodes = mesh(layout, &[&small, &large]).await;
-        let endless = chat(5_000).to_string().replacen("the", "hang", 1);
-        let later = async {
-            sleep(Duration::from_secs(1)).await;
-            let start = Instant::now();
-            let answer = post(&nodes[0], CHAT, &chat(5_000).to_string()).await;
-            (answer, start.elapsed())
-        };
-        let (answer, waited) = tokio::select! {
-            _ = post(&nodes[0], CHAT, &endless) => panic!("the slot has become free, {layout:?}"),
-            later = later => later,
-        };
-        let answer: Value = answer.json().unwrap();
-        let server = &answer["choices"][0]["message"]["content"];
-        assert_eq!(server, "small", "{answer}, {layout:?}");
-        assert_eq!(waited.as_secs(), 10, "{layout:?}");
+        for (timeout, expected) in [(40, 10), (600, 30)] {
+            let small = Ollama::start("small", SMALL).await;
+            let large = Ollama::start("large", LARGE).await;
+            let nodes = mesh_with_timeout(layout, &[&small, &large], timeout).await;
+            let waited = wait_beside_an_endless_chat(&nodes[0], "small", layout).await;
+            assert_eq!(waited, expected, "{layout:?}");
+        }
     }
+}
+
+/// The seconds until the `server` answers a long chat, while another long chat holds the slot that the node prefers.
+async fn wait_beside_an_endless_chat(node: &Daemon, server: &str, layout: Layout) -> u64 {
+    let endless = chat(5_000).to_string().replacen("the", "hang", 1);
+    let later = async {
+        sleep(Duration::from_secs(1)).await;
+        let start = Instant::now();
+        let answer = post(node, CHAT, &chat(5_000).to_string()).await;
+        (answer, start.elapsed())
+    };
+    let (answer, waited) = tokio::select! {
+        _ = post(node, CHAT, &endless) => panic!("the slot has become free, {layout:?}"),
+        later = later => later,
+    };
+    let answer: Value = answer.json().unwrap();
+    let name = &answer["choices"][0]["message"]["content"];
+    assert_eq!(name, server, "{answer}, {layout:?}");
+    waited.as_secs()
 }
 
 #[tokio::test]

@@ -54,6 +54,7 @@ struct LastAnswers {
     /// The models that were loaded for a request with a window of its own.
     own_windows: BTreeSet<String>,
     /// The window that each model had when it was last in memory for other requests. Ollama does not say it before it loads the model.
+    /// A restart can change it.
     default_windows: BTreeMap<String, u64>,
     /// Whether all models have left the memory before their time.
     may_have_restarted: bool,
@@ -79,6 +80,11 @@ impl ModelStates {
         (answers.requested, answers.described) = (None, None);
     }
 
+    /// The server was away, and may have returned with other settings.
+    pub(crate) fn forget_default_windows(&self) {
+        self.0.lock().default_windows.clear();
+    }
+
     /// Whether a request has loaded a model since the server last said what is in memory.
     pub(crate) fn is_loading(&self) -> bool {
         self.0.lock().is_loading
@@ -97,12 +103,10 @@ impl ModelStates {
         let mut answers = self.0.lock();
         if answers.finished_loads == finished_loads {
             let loaded = list.as_deref().and_then(entries);
-            if !answers.is_loading && loaded.as_ref().is_some_and(Entries::is_empty) {
-                answers.may_have_restarted |= answers
-                    .loaded
-                    .iter()
-                    .flat_map(Entries::values)
-                    .any(expires_later);
+            let is_empty = !answers.is_loading && loaded.as_ref().is_some_and(Entries::is_empty);
+            if is_empty && (answers.loaded.iter().flat_map(Entries::values)).any(expires_later) {
+                answers.may_have_restarted = true;
+                answers.default_windows.clear();
             }
             (answers.loaded, answers.is_loading) = (loaded, false);
             answers.remember_default_windows();

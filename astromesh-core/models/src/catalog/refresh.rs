@@ -67,6 +67,7 @@ impl Catalog {
         if list.is_ok() && !self.known_models.is_current() {
             // Questions about its models failed while it was away.
             self.states.expire();
+            self.states.forget_default_windows();
         }
         self.known_models.store(list);
         self.update_description();

@@ -7,14 +7,18 @@ use crate::ModelRequest;
 use crate::endpoint::client::ProviderClient;
 use crate::fit::ServerFit;
 use std::sync::OnceLock;
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// English has about four bytes in a token, and code and other languages have fewer. The template and the answer need room too. An estimate
-/// that is too high only takes a prompt to the larger window sooner.
-const BYTES_PER_TOKEN: usize = 3;
+/// As in English. Code and other languages have fewer, but with a lower number, prompts that fit would wait beside an idle server.
+const BYTES_PER_TOKEN: usize = 4;
 
-/// A request waits for a larger window for this part of `inference_first_byte_timeout`. That ends before each queue's timeout, so no request is rejected
+/// How long a request waits for a larger window. Agents and many clients give up after a minute or two. The request that then takes the
+/// smaller window also shows whether it is still that small.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+
+/// It waits for at most this part of `inference_first_byte_timeout`. That ends before each queue's timeout, so no request is rejected
 /// while a smaller window is free.
 const WAIT_DIVISOR: u32 = 4;
 
@@ -32,7 +36,7 @@ struct Deadline {
 impl WindowWait {
     fn is_over(&self, client: &ProviderClient) -> bool {
         let deadline = self.0.get_or_init(|| {
-            let at = Instant::now() + client.first_byte_timeout / WAIT_DIVISOR;
+            let at = Instant::now() + MAX_WAIT.min(client.first_byte_timeout / WAIT_DIVISOR);
             let (mut timer, changes) = (JoinSet::new(), client.changes.clone());
             timer.spawn(async move {
                 sleep_until(at).await;
