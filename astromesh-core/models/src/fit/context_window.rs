@@ -6,47 +6,9 @@
 use crate::ModelRequest;
 use crate::endpoint::client::ProviderClient;
 use crate::fit::ServerFit;
-use std::sync::OnceLock;
-use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
 
 /// As in English. Code and other languages have fewer, but with a lower number, prompts that fit would wait beside an idle server.
 const BYTES_PER_TOKEN: usize = 4;
-
-/// How long a request waits for a larger window. Agents and many clients give up after a minute or two. The request that then takes the
-/// smaller window also shows whether it is still that small.
-const MAX_WAIT: Duration = Duration::from_secs(30);
-
-/// It waits for at most this part of `inference_first_byte_timeout`. That ends before each queue's timeout, so no request is rejected
-/// while a smaller window is free.
-const WAIT_DIVISOR: u32 = 4;
-
-/// The time during which one request prefers a larger window. It begins when a server is first passed over.
-#[derive(Debug, Default)]
-pub(crate) struct WindowWait(OnceLock<Deadline>);
-
-#[derive(Debug)]
-struct Deadline {
-    at: Instant,
-    /// Lets the waiting requests choose again at that time. It ends with the request.
-    _timer: JoinSet<()>,
-}
-
-impl WindowWait {
-    fn is_over(&self, client: &ProviderClient) -> bool {
-        let deadline = self.0.get_or_init(|| {
-            let at = Instant::now() + MAX_WAIT.min(client.first_byte_timeout / WAIT_DIVISOR);
-            let (mut timer, changes) = (JoinSet::new(), client.changes.clone());
-            timer.spawn(async move {
-                sleep_until(at).await;
-                changes.notify();
-            });
-            Deadline { at, _timer: timer }
-        });
-        Instant::now() >= deadline.at
-    }
-}
 
 /// Whether a `server` comes after others for the request because of context windows. `windows` returns those of all servers that are ready
 /// for it, and cost nothing.
@@ -69,7 +31,7 @@ pub(crate) fn comes_later(
         }
         None => false,
     };
-    is_passed_over && !wait.is_over(client)
+    is_passed_over && !wait.is_over(client.first_byte_timeout, &client.changes)
 }
 
 /// Whether the text of the prompt probably has more tokens than the `window`.
