@@ -27,6 +27,8 @@ MECHANISMS = [
      "membership::leaving", "old_gossip_does_not_bring_back_removed_members"),
     ("contacting lost members", "gossip.rs", "find_lost", "return;",
      "membership::partition", "a_ten_minute_partition_heals_without_the_seed"),
+    ("greeting a restarted seed", "node/responses.rs", "greet_restarted_seed", "return;",
+     "membership::join::former_members", "a_seed_that_restarts_without_its_folder_hears_of_a_member_within_a_round"),
     ("no search at the address of a member", "membership/tombstones.rs", "to_contact",
      "return self.urls().take(1).cloned().collect();",
      "gossip::idle_cost", "each_event_ends_in_a_small_mesh"),

@@ -45,6 +45,10 @@ impl Purpose {
         matches!(self, Self::Join | Self::Recall { .. })
     }
 
+    pub(crate) fn is_gossiping(&self) -> bool {
+        matches!(self, Self::Gossip | Self::Digest | Self::FindLost)
+    }
+
     /// Whether the time of the answer says something about the health of this node. A search often finds no node, a helper waits for
     /// its own probe, and votes can have short timeouts.
     pub(crate) fn shows_local_health(&self) -> bool {
@@ -147,13 +151,7 @@ impl Pending {
 
     /// The addresses to which gossip is in flight.
     pub(crate) fn gossiping(&self) -> impl Iterator<Item = &Url> {
-        let is_gossip = |request: &&PendingRequest| {
-            let purpose = &request.purpose;
-            matches!(
-                purpose,
-                Purpose::Gossip | Purpose::Digest | Purpose::FindLost
-            )
-        };
+        let is_gossip = |request: &&PendingRequest| request.purpose.is_gossiping();
         let requests = self.requests.values().filter(is_gossip);
         requests.map(|request| &request.to)
     }

@@ -56,6 +56,21 @@ fn a_restarted_node_without_seeds_has_joined_only_when_it_knows_its_members() {
 }
 
 #[test]
+fn a_seed_that_restarts_without_its_folder_hears_of_a_member_within_a_round() {
+    for (seed, has_left) in (0..10).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let mut mesh = formed(seed, &["ana", "bob"]);
+        if has_left {
+            mesh.leave("ana");
+        }
+        mesh.run_for(Duration::from_millis(100 + 200 * seed));
+        mesh.restart("ana");
+        let limit = Config::default().gossip_interval + Duration::from_millis(200);
+        let took = mesh.run_until(limit, |mesh| mesh.belief("ana", "bob") == Some(Alive));
+        assert!(took.is_some(), "seed {seed}, has left: {has_left}");
+    }
+}
+
+#[test]
 fn a_node_whose_former_members_are_off_starts_a_mesh_and_keeps_looking() {
     let mut mesh = formed(1, &["ana", "bob"]);
     mesh.isolate("bob");
