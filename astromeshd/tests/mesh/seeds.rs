@@ -8,12 +8,14 @@ use crate::support::{
 };
 use astromesh_core::api::{Readiness, SeedStatus};
 use astromeshd::Daemon;
-use lab::{DaemonProcess, free_port, ok_if, wrap};
+use lab::{DaemonProcess, free_port, ok_if, throughout, wrap};
 use maia::Url;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
+use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 const SERVICE: &str = "_maia._tcp.mesh.test";
 const SEED: &str = "srv://_maia._tcp.mesh.test";
@@ -47,6 +49,23 @@ async fn seed_of(daemon: &Daemon) -> SeedStatus {
 
 async fn wait_until_joined(daemon: &Daemon) {
     eventually("the node has joined", || daemon.view().unwrap().joined).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_waits_a_minute_for_a_failing_name_server_and_not_for_missing_records() {
+    let (dns, seconds) = (Dns::start().await, Duration::from_secs);
+    let first = node_with_service_seed("first", &dns).await;
+    sleep(seconds(6)).await;
+    assert_eq!(readiness(&first).await.0, 200);
+
+    dns.set_failing(true);
+    let new = node_with_service_seed("new", &dns).await;
+    throughout(seconds(58), "only the first is ready", async || {
+        (readiness(&first).await.0, readiness(&new).await.0) == (200, 503)
+    })
+    .await;
+    sleep(seconds(3)).await;
+    assert_eq!(readiness(&new).await.0, 200);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@ use hickory_resolver::proto::rr::rdata::SRV;
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::UdpSocket;
@@ -15,6 +16,7 @@ type Zone = BTreeMap<(String, RecordType), Vec<RData>>;
 pub(crate) struct Dns {
     pub(crate) address: SocketAddr,
     zone: Arc<Mutex<Zone>>,
+    is_failing: Arc<AtomicBool>,
     serving: JoinHandle<()>,
 }
 
@@ -28,12 +30,20 @@ impl Dns {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         let zone = Arc::new(Mutex::new(Zone::new()));
-        let serving = tokio::spawn(serve(Arc::new(socket), Arc::clone(&zone), delay));
+        let is_failing = Arc::<AtomicBool>::default();
+        let (served, fails) = (Arc::clone(&zone), Arc::clone(&is_failing));
+        let serving = tokio::spawn(serve(Arc::new(socket), served, fails, delay));
         Self {
             address,
             zone,
+            is_failing,
             serving,
         }
+    }
+
+    /// Whether each answer is SERVFAIL from now on.
+    pub(crate) fn set_failing(&self, is_failing: bool) {
+        self.is_failing.store(is_failing, Ordering::Relaxed);
     }
 
     /// Replaces the addresses of `host`.
@@ -70,13 +80,22 @@ impl Drop for Dns {
     }
 }
 
-async fn serve(socket: Arc<UdpSocket>, zone: Arc<Mutex<Zone>>, delay: Duration) {
+async fn serve(
+    socket: Arc<UdpSocket>,
+    zone: Arc<Mutex<Zone>>,
+    is_failing: Arc<AtomicBool>,
+    delay: Duration,
+) {
     let mut buffer = [0; 4_096];
     while let Ok((read, from)) = socket.recv_from(&mut buffer).await {
         let Ok(question) = Message::from_vec(&buffer[..read]) else {
             continue;
         };
-        let answer = answer(&question, &zone.lock().unwrap());
+        let mut answer = answer(&question, &zone.lock().unwrap());
+        if is_failing.load(Ordering::Relaxed) {
+            answer.answers.clear();
+            answer.metadata.response_code = ResponseCode::ServFail;
+        }
         let socket = Arc::clone(&socket);
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;

@@ -31,6 +31,43 @@ const SECOND: Timeouts = Timeouts {
     all: Duration::from_secs(12),
 };
 
+/// Why a name has no addresses.
+#[derive(Debug)]
+pub(crate) struct LookupError {
+    pub(crate) reason: String,
+    /// Whether the name servers have failed, so that the name may well exist.
+    pub(crate) is_outage: bool,
+}
+
+impl LookupError {
+    /// An error that does not come from failing name servers, as far as is known.
+    pub(crate) fn new(reason: impl ToString) -> Self {
+        Self {
+            reason: reason.to_string(),
+            is_outage: false,
+        }
+    }
+
+    fn outage(reason: impl ToString) -> Self {
+        Self {
+            is_outage: true,
+            ..Self::new(reason)
+        }
+    }
+}
+
+impl From<NetError> for LookupError {
+    fn from(error: NetError) -> Self {
+        if error.is_nx_domain() {
+            Self::new("there is no such name")
+        } else if error.is_no_records_found() {
+            Self::new("the name has no such records")
+        } else {
+            Self::outage(error)
+        }
+    }
+}
+
 /// Which name servers to ask.
 #[derive(Clone, Debug)]
 pub(crate) enum NameServers {
@@ -49,9 +86,9 @@ impl NameServers {
     }
 
     /// Returns the addresses of a host: at least one.
-    pub(crate) async fn host(&self, name: &str) -> Result<Vec<IpAddr>, String> {
+    pub(crate) async fn host(&self, name: &str) -> Result<Vec<IpAddr>, LookupError> {
         match self {
-            Self::System => dns::refresh(name).await.map_err(|error| error.to_string()),
+            Self::System => dns::refresh(name).await.map_err(LookupError::new),
             Self::Listed(_) => self.lookup_ip(name).await,
         }
     }
@@ -63,7 +100,7 @@ impl NameServers {
         &self,
         service: &ServiceName,
         choose: impl FnOnce(&mut Vec<(String, u16)>),
-    ) -> Result<Vec<SocketAddr>, String> {
+    ) -> Result<Vec<SocketAddr>, LookupError> {
         let lookup = |resolver: TokioResolver| async move {
             resolver.lookup(service.as_str(), RecordType::SRV).await
         };
@@ -84,7 +121,10 @@ impl NameServers {
             let servers = self.clone();
             lookups.spawn(async move {
                 let found = servers.lookup_ip(&host).await;
-                let found = found.map_err(|why| format!("{host}: {why}"))?;
+                let found = found.map_err(|error| LookupError {
+                    reason: format!("{host}: {}", error.reason),
+                    ..error
+                })?;
                 Ok(found
                     .into_iter()
                     .map(|ip| SocketAddr::new(ip, port))
@@ -92,7 +132,7 @@ impl NameServers {
             });
         }
         let mut addresses = Vec::new();
-        let mut failure = "its records name no host and port".to_owned();
+        let mut failure = LookupError::new("its records name no host and port");
         for found in lookups.join_all().await {
             match found {
                 Ok(found) => addresses.extend(found),
@@ -106,13 +146,13 @@ impl NameServers {
         }
     }
 
-    async fn lookup_ip(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    async fn lookup_ip(&self, host: &str) -> Result<Vec<IpAddr>, LookupError> {
         let lookup = |resolver: TokioResolver| async move { resolver.lookup_ip(host).await };
         Ok(self.ask(lookup).await?.iter().collect())
     }
 
     /// Runs `lookup`, and once more with longer timeouts if it has failed after a server was late.
-    async fn ask<T, F>(&self, lookup: impl Fn(TokioResolver) -> F) -> Result<T, String>
+    async fn ask<T, F>(&self, lookup: impl Fn(TokioResolver) -> F) -> Result<T, LookupError>
     where
         F: Future<Output = Result<T, NetError>>,
     {
@@ -120,17 +160,20 @@ impl NameServers {
         match timeout(FIRST.all, lookup(self.resolver(FIRST.server)?)).await {
             Ok(Ok(found)) => return Ok(found),
             Ok(Err(error)) if error.is_no_records_found() || begun.elapsed() < FIRST.server => {
-                return Err(reason(&error));
+                return Err(error.into());
             }
             Ok(Err(_)) | Err(_) => {}
         }
         match timeout(SECOND.all, lookup(self.resolver(SECOND.server)?)).await {
-            Ok(found) => found.map_err(|error| reason(&error)),
-            Err(_) => Err(format!("no answer within {:?}", SECOND.all)),
+            Ok(found) => Ok(found?),
+            Err(_) => Err(LookupError::outage(format!(
+                "no answer within {:?}",
+                SECOND.all
+            ))),
         }
     }
 
-    fn resolver(&self, server_timeout: Duration) -> Result<TokioResolver, String> {
+    fn resolver(&self, server_timeout: Duration) -> Result<TokioResolver, LookupError> {
         let builder = match self {
             Self::System => Resolver::builder_tokio(),
             Self::Listed(servers) => {
@@ -142,11 +185,12 @@ impl NameServers {
                 ))
             }
         };
-        let mut builder = builder.map_err(|error| format!("no name server is known: {error}"))?;
+        let mut builder = builder
+            .map_err(|error| LookupError::new(format!("no name server is known: {error}")))?;
         let options = builder.options_mut();
         options.cache_size = 0;
         options.timeout = server_timeout;
-        builder.build().map_err(|error| error.to_string())
+        builder.build().map_err(LookupError::new)
     }
 }
 
@@ -157,14 +201,4 @@ fn server(address: SocketAddr) -> NameServerConfig {
         connection
     });
     NameServerConfig::new(address.ip(), true, connections.into())
-}
-
-fn reason(error: &NetError) -> String {
-    if error.is_nx_domain() {
-        "there is no such name".to_owned()
-    } else if error.is_no_records_found() {
-        "the name has no such records".to_owned()
-    } else {
-        error.to_string()
-    }
 }

@@ -4,7 +4,7 @@
 //! Each address of a name is a seed of its own, because the nodes behind it may not know each other yet. If a name cannot be
 //! resolved, its last known addresses stay in use.
 
-use crate::addresses::dns::NameServers;
+use crate::addresses::dns::{LookupError, NameServers};
 use arc_swap::ArcSwap;
 use astromesh_core::api::{SeedState, SeedStatus};
 use astromesh_core::config::settings::{MeshSettings, Seed};
@@ -32,8 +32,11 @@ const ROUNDS: u32 = 10;
 /// How long the start of a node waits for the names of its seeds.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a new node waits for name servers that fail. A first node must start in the end.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Running lookups, each with the index of its seed.
-type Lookups = JoinSet<(usize, Result<Vec<Url>, String>)>;
+type Lookups = JoinSet<(usize, Result<Vec<Url>, LookupError>)>;
 
 /// The seeds of a node with their current addresses.
 #[derive(Debug)]
@@ -45,6 +48,7 @@ pub struct Seeds {
     found: Mutex<Vec<(Url, Instant)>>,
     /// The addresses of the members from before the start.
     former: Vec<Url>,
+    started: Instant,
 }
 
 /// One seed as configured, and its addresses.
@@ -54,6 +58,8 @@ struct ResolvedSeed {
     urls: Vec<Url>,
     /// Why the last lookup failed.
     error: Option<String>,
+    /// Whether a name server has ever said who is there, or that nobody is.
+    is_answered: bool,
 }
 
 impl Seeds {
@@ -66,6 +72,7 @@ impl Seeds {
             resolved: ArcSwap::from_pointee(resolved),
             found: Mutex::default(),
             former,
+            started: Instant::now(),
         };
         let mut lookups = Lookups::new();
         for (index, _) in seeds.names() {
@@ -81,9 +88,14 @@ impl Seeds {
         [self.urls(), self.former.clone()].concat()
     }
 
-    /// Returns whether the first lookup of a name is still running.
+    /// Returns whether the node still waits to hear if anybody is behind a name. Without former members, it knows nothing of a mesh
+    /// that may be there, so it also waits while the name servers fail for a service. Host names do not count for that: Docker's name
+    /// server fails for a container that is off.
     pub(crate) fn is_resolving(&self) -> bool {
-        self.resolved.load().iter().any(ResolvedSeed::is_resolving)
+        let resolved = self.resolved.load();
+        let waits_for_servers = self.former.is_empty() && self.started.elapsed() < OUTAGE_TIMEOUT;
+        resolved.iter().any(ResolvedSeed::is_resolving)
+            || waits_for_servers && resolved.iter().any(ResolvedSeed::is_unanswered_service)
     }
 
     /// Returns the URLs of all seeds.
@@ -131,6 +143,7 @@ impl Seeds {
             seed: Seed::Place(attempt.url.clone()),
             urls: vec![attempt.url.clone()],
             error: None,
+            is_answered: true,
         });
         let all = resolved.iter().cloned().chain(former);
         all.map(|one| one.status(attempts)).collect()
@@ -176,6 +189,7 @@ impl ResolvedSeed {
             },
             seed: seed.clone(),
             error: None,
+            is_answered: false,
         }
     }
 
@@ -183,13 +197,18 @@ impl ResolvedSeed {
         self.urls.is_empty() && self.error.is_none()
     }
 
+    fn is_unanswered_service(&self) -> bool {
+        matches!(self.seed, Seed::Service(_)) && !self.is_answered
+    }
+
     fn is_name(&self) -> bool {
         !matches!(&self.seed, Seed::Place(url) if is_address(url))
     }
 
-    fn update(&mut self, answer: Result<Vec<Url>, String>, servers: &NameServers) {
+    fn update(&mut self, answer: Result<Vec<Url>, LookupError>, servers: &NameServers) {
         let seed = &self.seed;
-        match answer {
+        self.is_answered |= !answer.as_ref().is_err_and(|error| error.is_outage);
+        match answer.map_err(|error| error.reason) {
             Ok(urls) => {
                 let is_as_configured =
                     matches!((seed, &urls[..]), (Seed::Place(seed), [url]) if seed == url);
@@ -287,7 +306,11 @@ pub(crate) async fn watch(
 }
 
 /// Returns the URLs of a seed, sorted, and at most [`MAX_ADDRESSES`].
-async fn lookup(servers: &NameServers, seed: &Seed, node: &NodeId) -> Result<Vec<Url>, String> {
+async fn lookup(
+    servers: &NameServers,
+    seed: &Seed,
+    node: &NodeId,
+) -> Result<Vec<Url>, LookupError> {
     let found: Vec<SocketAddr> = match seed {
         Seed::Service(service) => {
             servers
@@ -312,7 +335,9 @@ async fn lookup(servers: &NameServers, seed: &Seed, node: &NodeId) -> Result<Vec
     match (seed, servers) {
         // The transport resolves the name again for each connection.
         (Seed::Place(url), NameServers::System) if urls.len() == 1 => return Ok(vec![url.clone()]),
-        _ if urls.is_empty() => return Err("it has no address that may be called".to_owned()),
+        _ if urls.is_empty() => {
+            return Err(LookupError::new("it has no address that may be called"));
+        }
         _ => {}
     }
     choose(&mut urls, node);
@@ -361,6 +386,7 @@ mod tests {
             resolved: ArcSwap::default(),
             found: Mutex::default(),
             former: Vec::new(),
+            started: Instant::now(),
         };
         let url = |n: usize| Url::new(&format!("http://192.168.178.{n}:8000")).expect("a URL");
         for n in 1..=100 {
