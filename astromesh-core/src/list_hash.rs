@@ -45,6 +45,16 @@ impl ListHash {
     }
 }
 
+impl From<String> for ListHash {
+    /// A hash without earlier ones.
+    fn from(current: String) -> Self {
+        Self {
+            current,
+            earlier: VecDeque::new(),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 
 mod background_calls;
 mod calls;
+mod catch_up;
 mod crashes;
 mod deaths;
 mod ejections;

@@ -98,6 +98,9 @@ impl Agents {
             self.context.outcomes.count("loop");
             return response;
         }
+        if !origin.is_node() {
+            self.search(agent.as_str()).await;
+        }
         // The node that forwarded a request has chosen this one for its session.
         let PreparedRun {
             session,

@@ -13,6 +13,7 @@ use hyper::body::Bytes;
 use hyper::header::CONTENT_LENGTH;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
+use std::future::ready;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -41,6 +42,11 @@ impl Batches {
         if self.nodes.router.origin(&head.headers).is_node() {
             return Err(is_copying());
         }
+        let has_replica = || {
+            let replicas = self.nodes.find_replicas(id.list());
+            replicas.any(|replica| ready(matches!(replica, Replica::At(_))))
+        };
+        self.nodes.context.search(has_replica).await;
         let mut is_known = false;
         let mut is_incomplete = self.store.may_miss_objects(&self.conditions());
         let mut replicas = self.nodes.find_replicas(id.list());

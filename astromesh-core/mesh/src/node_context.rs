@@ -10,6 +10,7 @@ use maia::Url;
 use maia::selector::{LoadTracker, MemberLoad};
 use maia::view::View;
 use std::sync::Arc;
+use tokio::time::timeout_at;
 
 /// The settings, the identity, the membership and the counters of a running node. It exists before the router and the other parts, and
 /// knows none of them.
@@ -63,6 +64,33 @@ impl NodeContext {
     /// Returns the mesh as this node sees it, or `None` if it is off.
     pub fn view(&self) -> Option<Arc<View>> {
         self.mesh.as_ref().map(|mesh| mesh.view())
+    }
+
+    /// Whether this node has just started or was paused, so that it may not know all members yet.
+    pub fn is_searching(&self) -> bool {
+        let mesh = self.mesh.as_ref();
+        mesh.is_some_and(|mesh| mesh.catch_up.search_end().is_some())
+    }
+
+    /// Waits while the node [is searching](Self::is_searching), until `is_found` says that some node has what a request names. Call
+    /// this before the request can be told that there is no such thing.
+    pub async fn search<F: Future<Output = bool>>(&self, is_found: impl Fn() -> F) {
+        let Some(mesh) = &self.mesh else {
+            return;
+        };
+        let mut updates = mesh.updates();
+        while let Some(end) = mesh.catch_up.search_end() {
+            // With the box, the requests of a node that knows its members need no memory for this.
+            if timeout_at(end, Box::pin(is_found())).await != Ok(false) {
+                return;
+            }
+            drop(timeout_at(end, updates.changed()).await);
+        }
+    }
+
+    /// Whether this node looks for its mesh, and has not found it.
+    pub fn is_joining(&self) -> bool {
+        self.view().is_some_and(|view| !view.joined && !view.left)
     }
 
     /// Returns the URL under which others reach this node. Without a mesh, this is the URL of its own address.

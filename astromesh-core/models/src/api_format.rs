@@ -10,6 +10,9 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json as value};
 use std::time::Duration;
 
+/// When a client may ask again if servers that may have its model are absent.
+pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(5);
+
 /// The format of errors. Official clients show `error.message` and nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApiFormat {

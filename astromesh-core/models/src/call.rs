@@ -2,6 +2,7 @@
 
 mod implied;
 
+use crate::api_format::RETRY_AFTER;
 use crate::call::implied::KnownServers;
 use crate::request::model_field::with_model;
 use crate::request::multipart_form::Form;
@@ -24,6 +25,7 @@ use hyper::header::{CONTENT_LENGTH, HeaderValue, UPGRADE};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use percent_encoding::percent_decode_str;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -284,13 +286,17 @@ impl ListRequest {
         !is_forwarded(&self.head.headers)
     }
 
-    /// Returns the part of `list` that is wanted.
-    pub fn response(&self, list: &ModelList) -> Response {
-        let rest = self.head.uri.path().strip_prefix(MODELS_PATH);
-        let Some(id) = rest.and_then(|rest| rest.strip_prefix('/')) else {
+    /// The name in its path, if it asks for one model.
+    pub fn model(&self) -> Option<Cow<'_, str>> {
+        let rest = self.head.uri.path().strip_prefix(MODELS_PATH)?;
+        Some(percent_decode_str(rest.strip_prefix('/')?).decode_utf8_lossy())
+    }
+
+    /// Returns the part of `list` that is wanted. A node that `is_joining` cannot know that there is no such model.
+    pub fn response(&self, list: &ModelList, is_joining: bool) -> Response {
+        let Some(id) = self.model() else {
             return json(StatusCode::OK, list);
         };
-        let id = percent_decode_str(id).decode_utf8_lossy();
         match names::find_same(&list.data, &id) {
             // Clients compare the name with their own.
             Some(model) => json(
@@ -300,6 +306,13 @@ impl ListRequest {
                     ..model.clone()
                 },
             ),
+            None if is_joining && self.is_for_people() => {
+                let message = format!(
+                    "no available node has the model {:?} (this node has not found the others yet): ask again",
+                    excerpt(&id)
+                );
+                self.format.unavailable(&message, RETRY_AFTER)
+            }
             None => {
                 let known = list.data.iter().map(|model| model.id.as_str());
                 let known: Vec<_> = known.collect();

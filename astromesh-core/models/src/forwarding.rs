@@ -46,6 +46,9 @@ impl ModelCall {
             // A paid service would get the request, although a server of this machine has the model.
             Box::pin(self.models.found_servers()).await;
         }
+        if self.models.context.is_searching() {
+            Box::pin(self.search(request)).await;
+        }
         let mut routed = match self.ledger.limit() {
             None => self.route_once(request, None).await,
             Some(limit) => self.failure(request, &limit.to_string()),

@@ -4,7 +4,7 @@ use crate::call::ListRequest;
 use crate::catalog::published_fields;
 use crate::names::{self, NameMatch};
 use crate::service::LIST_TIMEOUT;
-use crate::{Models, Providers};
+use crate::{Models, Providers, Sender};
 use astromesh_core::api::{ModelList, ModelServer, NodeServers};
 use astromesh_core::config::settings::Service;
 use astromesh_router::{Need, RequestOrigin};
@@ -37,12 +37,34 @@ impl Models {
         !is_complete || servers.any(|server| names::find(server, name).is_some())
     }
 
+    /// Waits while this node may not know all members, until a server that `sender` may use `fits`.
+    pub(crate) async fn search(&self, sender: &Sender, fits: impl Fn(&ModelServer) -> bool) {
+        let is_found = || async {
+            let providers = self.providers_for(sender.is_local);
+            if self.has(Service::Inference) && providers.servers().iter().any(&fits) {
+                return true;
+            }
+            let (nodes, _) = self.nodes(sender.origin, &providers, Need::Missing).await;
+            nodes.iter().flat_map(|node| &node.models).any(&fits)
+        };
+        if self.may_forward(sender.origin) {
+            self.context.search(is_found).await;
+        }
+    }
+
     /// Returns the models of this node and, unless another node asks, those of all others.
     pub async fn list(&self, wanted: &ListRequest) -> ModelList {
+        if let Some(name) = wanted.model().filter(|_| wanted.is_for_people()) {
+            let has_it = |server: &ModelServer| names::find(server, &name).is_some();
+            self.search(&wanted.sender, has_it).await;
+        }
+        let may_miss_members = self.context.is_joining() || self.context.is_searching();
         let providers = self.providers_for(wanted.sender.is_local);
         let nodes = self.nodes(wanted.sender.origin, &providers, Need::Routing);
         let (nodes, is_complete) = nodes.await;
         let servers = nodes.iter().flat_map(|node| &node.models);
+        // A node would take an incomplete list as that of a server which accepts any name.
+        let is_complete = is_complete && !(may_miss_members && wanted.is_for_people());
         let mut list = merge(&servers.collect::<Vec<_>>(), is_complete);
         let models = |is_asleep| {
             let nodes = nodes.iter().filter(move |node| node.asleep == is_asleep);

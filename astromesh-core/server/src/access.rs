@@ -8,7 +8,6 @@ use crate::cross_origin::is_cross_site;
 use astromesh_core::api::{OutdatedToken, Refusal, Revocations};
 use astromesh_core::clock;
 use astromesh_core::config::settings::Api;
-use astromesh_core::list_hash::ListHash;
 use data_encoding::BASE64;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, FORWARDED, HeaderMap, HeaderName};
@@ -56,6 +55,13 @@ pub struct HttpCaller<'a> {
     pub headers: &'a HeaderMap,
 }
 
+impl HttpCaller<'_> {
+    /// Whether it is a program of this machine. Its browser also calls for the pages of others.
+    fn is_here(&self) -> bool {
+        self.is_local && !is_cross_site(self.headers)
+    }
+}
+
 /// The rules of one node.
 #[derive(Debug)]
 pub struct AccessRules {
@@ -68,7 +74,7 @@ pub struct AccessRules {
     revoked: RwLock<BTreeSet<String>>,
     /// The same by `astromeshctl key revoke` on any node.
     revocations: RwLock<Revocations>,
-    revocations_hash: RwLock<ListHash>,
+    revocations_hash: RwLock<String>,
     /// When the tokens of replaced keys were last used.
     outdated: Mutex<BTreeMap<(Label, KeyId), Instant>>,
 }
@@ -213,7 +219,7 @@ impl AccessRules {
     }
 
     /// The hash of the [revocations](Self::revocations).
-    pub fn revocations_hash(&self) -> ListHash {
+    pub fn revocations_hash(&self) -> String {
         self.revocations_hash.read().clone()
     }
 
@@ -221,7 +227,7 @@ impl AccessRules {
     pub fn add_revocations(&self, more: Revocations) -> Revocations {
         let mut all = self.revocations.write();
         let new = all.merge(more);
-        self.revocations_hash.write().set(all.hash());
+        *self.revocations_hash.write() = all.hash();
         new
     }
 
@@ -250,6 +256,20 @@ impl AccessRules {
         self.keys.is_some() || self.is_open || is_private(address)
     }
 
+    /// Whether the caller needs no token, because it is a program of this machine.
+    pub fn trusts(&self, caller: HttpCaller<'_>) -> bool {
+        self.trusts_local && caller.is_here()
+    }
+
+    /// Whether the [revocations](Self::revocations) decide about a client with these headers: nothing else is wrong with its token.
+    pub fn depends_on_revocations(&self, headers: &HeaderMap) -> bool {
+        let Some(keys) = self.keys.as_ref().filter(|_| !self.is_open) else {
+            return false;
+        };
+        let checked = self.check_token(&keys.keys(), None, headers);
+        matches!(checked, Ok(_) | Err(Denied::RevokedInMesh(_)))
+    }
+
     /// Checks a request before its body is read.
     ///
     /// Returns the token, if the client has a valid one.
@@ -265,11 +285,10 @@ impl AccessRules {
         if needed == Access::Anyone || caller.is_verified || is_invited {
             return Ok(None);
         }
-        // The browser of this machine also calls for the pages of others.
-        let is_here = caller.is_local && !is_cross_site(caller.headers);
         let Some(keys) = self.keys.as_ref().map(Tls::keys) else {
             self.check_address(caller)?;
-            let is_denied = needed == Access::Client(Scope::Manage) && !is_here && !self.is_open;
+            let is_denied =
+                needed == Access::Client(Scope::Manage) && !caller.is_here() && !self.is_open;
             return match is_denied {
                 true => Err(Denied::NotOnThisMachine),
                 false => Ok(None),
@@ -279,7 +298,7 @@ impl AccessRules {
             Access::Client(scope) => Some(scope),
             _ => None,
         };
-        let is_trusted = self.trusts_local && is_here;
+        let is_trusted = self.trusts(caller);
         match (needed, self.check_token(&keys, scope, caller.headers)) {
             (Access::MeshKey | Access::Invited, Ok(token)) => Err(Denied::NotAMember(token.name)),
             (Access::MeshKey | Access::Invited, Err(_)) => Err(Denied::NoKey),

@@ -4,7 +4,7 @@ use super::key::client;
 use crate::support::{Reports, TestNode, eventually, say_hello, settle};
 use astromeshd::Daemon;
 use lab::servers::scripted::{MockServer, text_response};
-use lab::{Link, free_address};
+use lab::{Link, free_address, throughout};
 use maia::key::Key;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub(super) async fn administer(node: &Daemon, key: &Key, path: &str, name: &str)
 }
 
 /// Starts a node that the others call through `link`.
-async fn start_behind(link: &Link, node: TestNode) -> Daemon {
+pub(super) async fn start_behind(link: &Link, node: TestNode) -> Daemon {
     let address = free_address();
     let url = format!("http://{}", link.relay_to(address));
     node.port(address.port()).advertise(&url).start().await
@@ -97,17 +97,42 @@ async fn a_newcomer_that_answers_late_is_not_said_to_be_behind_a_firewall() {
     }
 }
 
+/// Such as a port forward that leads nowhere.
 #[tokio::test(start_paused = true)]
-async fn a_change_that_reaches_all_nodes_causes_no_exchange_of_lists() {
+async fn a_newcomer_that_stays_silent_is_named_until_it_answers() {
+    for key in [String::new(), Key::generate().expose()] {
+        let seed = with_key("seed", &key).in_mesh().start().await;
+        let link = Link::new(Duration::ZERO, 1_000);
+        link.pause(secs(40));
+        let new = start_behind(&link, with_key("new", &key).seed(&seed)).await;
+        let listed = async || seed.mesh_status().await.unreachable;
+        throughout(secs(19), "nobody is named", async || {
+            listed().await.is_empty()
+        })
+        .await;
+        sleep(secs(16)).await;
+        let named = listed().await;
+        assert_eq!(Vec::from_iter(named.iter().map(|it| &*it.name)), ["new"]);
+        assert!(named[0].reason.contains("has not answered"), "{named:?}");
+        settle(&[&seed, &new]).await;
+        assert_eq!(listed().await, []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_reaches_all_nodes_causes_few_exchanges_of_lists() {
     let key = Key::generate();
     let nodes = mesh(4, &key.expose()).await;
-    for path in ["/v1/mesh/deletion", "/v1/mesh/revocations"] {
+    // Tombstones are many. A revocation is urgent, so a node also asks the members that have yet to publish it.
+    for (path, most_calls) in [("/v1/mesh/deletion", 4), ("/v1/mesh/revocations", 12)] {
         let pauses = [100, 100, 700, 2_300, 2_300, 70_000, 15_000];
         for (number, pause) in pauses.into_iter().enumerate() {
             administer(&nodes[number % 4], &key, path, &format!("client-{number}")).await;
             sleep(Duration::from_millis(pause)).await;
         }
-        assert_eq!(calls(&nodes, path).await, 4 * pauses.len() as u64, "{path}");
+        let (calls, changes) = (calls(&nodes, path).await, pauses.len() as u64);
+        let expected = 4 * changes..=most_calls * changes;
+        assert!(expected.contains(&calls), "{path}: {calls}");
     }
 }
 

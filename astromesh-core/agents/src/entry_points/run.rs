@@ -41,6 +41,8 @@ impl Agents {
         let receiving = self.context.local_load.begin();
         let (is_stream, body) = match self.read_short(&head.headers, body).await {
             Ok(RequestBody::Short(bytes)) => {
+                // Only the run of a known agent is stored.
+                self.search(agent.as_str()).await;
                 match FirstFields::read(&bytes, &["\"stream\"", "\"background\""]) {
                     fields if fields.stream == Some(true) => (true, full(bytes)),
                     fields if fields.background == Value::Bool(true) && self.may_store(&agent) => {

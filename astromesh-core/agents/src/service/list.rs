@@ -33,6 +33,9 @@ impl Agents {
         let Some(label) = agent_name(name) else {
             return self.not_found(name);
         };
+        if !headers.contains_key(NODE_ID_HEADER) {
+            self.search(name).await;
+        }
         let mut agents = self.list(headers).await.agents.into_iter();
         if let Some(agent) = agents.find(|agent| agent.name == label.as_str()) {
             return json(StatusCode::OK, &agent);
@@ -48,6 +51,16 @@ impl Agents {
                 error_response(StatusCode::SERVICE_UNAVAILABLE, detail)
             }
         }
+    }
+
+    /// Waits while this node may not know all members, until it or a member has the agent or the MCP tool `name`.
+    pub(crate) async fn search(&self, name: &str) {
+        let is_found = || async {
+            let names = self.names();
+            let names: Vec<&str> = names.iter().map(String::as_str).collect();
+            names.contains(&name) || tool_names::find(&names, name).is_some()
+        };
+        self.context.search(is_found).await;
     }
 
     /// The other nodes that have the agent, or had it, and why each cannot run it now.
@@ -103,6 +116,7 @@ impl Agents {
     pub(crate) async fn of_tool(&self, tool: &str) -> Option<Label> {
         // Only this character replaces others in the name of a tool.
         if tool.contains('_') {
+            self.search(tool).await;
             let mut agents = self.known(Need::Routing).await;
             if !agents.contains_key(tool) {
                 agents.retain(|_, agent| can_run(agent));

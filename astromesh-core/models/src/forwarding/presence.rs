@@ -1,5 +1,6 @@
 //! Whether the mesh has the model of a request, for callers that must know it before the request runs.
 
+use crate::api_format::RETRY_AFTER;
 use crate::call::ModelCall;
 use crate::fit::{ServerFit, lacks_api};
 use crate::names::{NameMatch, find_same};
@@ -12,10 +13,6 @@ use astromesh_core::text::excerpt;
 use astromesh_router::{FormerMembers, Need};
 use hyper::StatusCode;
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-/// When a client may ask again if servers that may have its model are absent.
-pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 impl ModelCall {
     /// Checks that a server in the mesh may have the model. Nothing is sent to that server.
@@ -27,6 +24,7 @@ impl ModelCall {
             return Ok(());
         }
         let (models, request) = (&self.models, &self.request);
+        self.search(request).await;
         let (providers, wanted) = (models.providers_for(self.sender.is_local), request.wanted());
         let nodes = models.nodes(self.sender.origin, &providers, Need::Missing);
         let (nodes, is_complete) = nodes.await;
@@ -44,6 +42,13 @@ impl ModelCall {
         let (model, reasons) = (excerpt(&request.model), reasons.join("; "));
         let message = format!("no available node has the model {model:?} ({reasons}): ask again");
         Err(ApiFormat::of(request.api).unavailable(&message, RETRY_AFTER))
+    }
+
+    /// Waits while this node may not know all members, until some server can take `request`.
+    pub(super) async fn search(&self, request: &ModelRequest) {
+        let wanted = request.wanted();
+        let fits = |server: &ModelServer| ServerFit::of(server, &wanted).is_some();
+        self.models.search(&self.sender, fits).await;
     }
 
     /// Replaces the 404 of nodes whose release lacks the route of the request. Their "there is nothing at this path" seems to be about the

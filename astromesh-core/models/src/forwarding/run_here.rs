@@ -1,7 +1,7 @@
 //! Runs a request to a model on this node, and counts its tokens.
 
 use crate::answer::stream_usage::without_unwanted_usage;
-use crate::forwarding::presence::RETRY_AFTER;
+use crate::api_format::RETRY_AFTER;
 use crate::forwarding::target::ModelTarget;
 use crate::routing::providers::dispatch::{DispatchOptions, NoProvider};
 use crate::routing::providers::failed_attempts::RetryCauses;

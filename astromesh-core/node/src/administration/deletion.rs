@@ -3,7 +3,9 @@
 //!
 //! A node confirms a deletion when the data are gone from its disk, and the tombstone is there.
 
-use crate::administration::exchange::{Exchange, INTERVAL, NOT_IN_MESH, TIMEOUT};
+use crate::administration::exchange::{
+    Exchange, INTERVAL, NOT_IN_MESH, SharedList, TIMEOUT, publish,
+};
 use crate::api::call::{Call, HandlerResult, parse};
 use crate::app::App;
 use crate::status::usage;
@@ -15,8 +17,10 @@ use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::http::response::{error_response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
+use astromesh_core::list_hash::ListHash;
 use astromesh_core::report::mesh_summary::{by_number, count};
 use astromesh_mesh::Membership;
+use astromesh_mesh::catch_up::List;
 use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
 use astromesh_telemetry::usage::MAX_DAYS;
 use hyper::StatusCode;
@@ -300,13 +304,17 @@ async fn delete_batches(
 
 /// Tells the members the hash of the tombstones that this node has.
 pub(crate) fn publish_hash(app: &App, mesh: &Membership) {
-    Exchange::new(HASH).publish(mesh, app.agents.tombstones_hash().current());
+    let hash = app.agents.tombstones_hash();
+    if !hash.current().is_empty() {
+        publish(mesh, HASH, hash.current());
+    }
 }
 
 /// Learns from other nodes what was deleted while this one was off or did not reach them. Runs until it is dropped.
 pub(crate) async fn follow(app: Arc<App>) {
-    let (mut applied, mut exchange) = (String::new(), Exchange::new(HASH));
-    let mut next_try = Instant::now();
+    let mesh = app.mesh.as_ref();
+    let mut exchange = mesh.map(|mesh| Exchange::new(OwnTombstones(&app), mesh));
+    let (mut applied, mut next_try) = (String::new(), Instant::now());
     loop {
         let own = app.agents.tombstones_hash();
         // The last process may have ended in the middle of a deletion, or the disk may have failed.
@@ -317,32 +325,43 @@ pub(crate) async fn follow(app: Arc<App>) {
                 Some(_) => next_try = Instant::now() + RETRY_INTERVAL,
             }
         }
-        if let Some(mesh) = &app.mesh {
-            // A deletion may have ended while this task waited for the disk.
-            let own = app.agents.tombstones_hash();
-            exchange.round(mesh, &own, |other| learn(&app, other)).await;
+        match &mut exchange {
+            Some(exchange) => {
+                exchange.round().await;
+                exchange.wait().await;
+            }
+            None => sleep(INTERVAL).await,
         }
-        sleep(INTERVAL).await;
     }
 }
 
-/// Exchanges tombstones with another node. Returns whether it has answered.
-async fn learn(app: &App, id: NodeId) -> bool {
-    let wanted = DeletionRequest {
-        tombstones: app.agents.tombstones(),
-        ..DeletionRequest::default()
-    };
-    let answers = ask(app, AskedNodes::One(&id), &wanted).await;
-    let Some((_, Ok(receipt))) = answers.into_iter().next() else {
-        return false;
-    };
-    let wanted = DeletionRequest {
-        tombstones: receipt.tombstones,
-        ..DeletionRequest::default()
-    };
-    delete_here(app, wanted).await;
-    true
-}
+/// The tombstones of this node.
+struct OwnTombstones<'a>(&'a App);
 
-#[cfg(test)]
-mod tests;
+impl SharedList for OwnTombstones<'_> {
+    type Answer = Tombstones;
+
+    const LIST: List = List::Deletions;
+    const HASH: &'static str = HASH;
+
+    fn hash(&self) -> ListHash {
+        self.0.agents.tombstones_hash()
+    }
+
+    async fn ask(&self, member: NodeId) -> Option<Tombstones> {
+        let wanted = DeletionRequest {
+            tombstones: self.0.agents.tombstones(),
+            ..DeletionRequest::default()
+        };
+        let (_, receipt) = ask(self.0, AskedNodes::One(&member), &wanted).await.pop()?;
+        Some(receipt.ok()?.tombstones)
+    }
+
+    async fn add(&self, tombstones: Tombstones) {
+        let wanted = DeletionRequest {
+            tombstones,
+            ..DeletionRequest::default()
+        };
+        delete_here(self.0, wanted).await;
+    }
+}

@@ -1,6 +1,8 @@
-//! Ends the access of a client at all nodes. A node that is off or new learns that by an [`Exchange`], before it is ready.
+//! Ends the access of a client at all nodes. A node that is off or new learns that by an [`Exchange`].
 
-use crate::administration::exchange::{Exchange, INTERVAL, NOT_IN_MESH, TIMEOUT, differing};
+use crate::administration::exchange::{
+    Exchange, NOT_IN_MESH, SharedList, TIMEOUT, differing, publish,
+};
 use crate::administration::revocation_file::RevocationFile;
 use crate::api::call::{Call, HandlerResult, conflict, parse};
 use crate::app::App;
@@ -9,9 +11,11 @@ use astromesh_core::api::{
 };
 use astromesh_core::clock;
 use astromesh_core::http::response::{Response, error_response, json};
+use astromesh_core::list_hash::ListHash;
 use astromesh_core::report::mesh_summary::by_number;
 use astromesh_core::text::excerpt;
 use astromesh_mesh::NodeContext;
+use astromesh_mesh::catch_up::List;
 use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
 use astromesh_server::access::AccessRules;
 use hyper::StatusCode;
@@ -19,9 +23,6 @@ use maia::NodeId;
 use maia::key::Scope;
 use maia::view::View;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// The path at which administrators change the revocations, and nodes exchange them.
 pub(crate) const PATH: &str = "/v1/mesh/revocations";
@@ -32,25 +33,22 @@ const HASH: &str = "revoked";
 /// The longest answer of a node: all its revocations.
 const MAX_BYTES: usize = 8 * 1_024 * 1_024;
 
-/// A node that has started is not ready for so long while no member tells it the revocations that they publish.
-const LEARNING_TIMEOUT: Duration = Duration::from_secs(15);
-
 /// Gives `access` the stored revocations, and publishes their hash: the first member that reaches this node must see it.
 pub(crate) fn open(context: &NodeContext, access: &AccessRules) -> RevocationFile {
     let (file, stored) = RevocationFile::open(&context.settings);
-    if let Some(mesh) = &context.mesh {
-        Exchange::new(HASH).publish(mesh, &stored.hash());
+    if let Some(mesh) = context.mesh.as_ref().filter(|_| !stored.is_empty()) {
+        publish(mesh, HASH, &stored.hash());
     }
     access.add_revocations(stored);
     file
 }
 
-/// Whether this node has just started, and a member has revocations that it has not learned yet.
+/// Whether this node catches up, and a member has revocations that it has not learned yet.
 pub(crate) fn is_learning(app: &App, view: &View) -> bool {
-    !app.knows_revocations.load(Ordering::Relaxed)
-        && differing(view, HASH, app.access.revocations_hash().current())
-            .next()
-            .is_some()
+    let mesh = app.mesh.as_ref();
+    let own = app.access.revocations_hash();
+    mesh.is_some_and(|mesh| mesh.catch_up.lacks(List::Revocations))
+        && differing(view, HASH, &own).next().is_some()
 }
 
 /// What the other nodes compare with their own. `None` without a key.
@@ -236,7 +234,7 @@ async fn add(app: &App, more: Revocations) -> NodeRevocation {
     let new = app.access.add_revocations(more);
     // A node that joins before the next round must see that it has something to learn.
     if let Some(mesh) = app.mesh.as_ref().filter(|_| !new.is_empty()) {
-        Exchange::new(HASH).publish(mesh, app.access.revocations_hash().current());
+        publish(mesh, HASH, &app.access.revocations_hash());
     }
     for (client, revocation) in new.iter() {
         let state = if revocation.revoked {
@@ -264,14 +262,28 @@ async fn add(app: &App, more: Revocations) -> NodeRevocation {
     }
 }
 
-/// Exchanges the revocations with a member. Returns whether it has answered.
-async fn learn(app: &App, id: NodeId) -> bool {
-    let Some((_, Ok(receipt))) = ask(app, AskedNodes::One(&id)).await.pop() else {
-        return false;
-    };
-    add(app, receipt.revocations).await;
-    app.knows_revocations.store(true, Ordering::Relaxed);
-    true
+/// The revocations of this node.
+struct OwnRevocations<'a>(&'a App);
+
+impl SharedList for OwnRevocations<'_> {
+    type Answer = Revocations;
+
+    const LIST: List = List::Revocations;
+    const HASH: &'static str = HASH;
+
+    /// It has no recent hashes. A member that is behind may be unable to call, and a revocation is urgent.
+    fn hash(&self) -> ListHash {
+        ListHash::from(self.0.access.revocations_hash())
+    }
+
+    async fn ask(&self, member: NodeId) -> Option<Revocations> {
+        let (_, receipt) = ask(self.0, AskedNodes::One(&member)).await.pop()?;
+        Some(receipt.ok()?.revocations)
+    }
+
+    async fn add(&self, more: Revocations) {
+        add(self.0, more).await;
+    }
 }
 
 /// Learns what was revoked while this node was off or did not reach the others. Runs until it is dropped.
@@ -279,25 +291,13 @@ pub(crate) async fn follow(app: Arc<App>) {
     let Some(mesh) = app.mesh.as_ref().filter(|_| app.settings.requires_key()) else {
         return;
     };
-    let (mut exchange, mut updates) = (Exchange::new(HASH), mesh.updates());
-    let mut first_member: Option<Instant> = None;
+    let mut exchange = Exchange::new(OwnRevocations(&app), mesh);
     loop {
-        let own = app.access.revocations_hash();
-        exchange.round(mesh, &own, |other| learn(&app, other)).await;
+        exchange.round().await;
         if app.revocation_file.warning().is_some() {
             // The disk may have room again.
             add(&app, Revocations::default()).await;
         }
-        let has_learned = &app.knows_revocations;
-        if mesh.view().members.len() > 1
-            && first_member.get_or_insert_with(Instant::now).elapsed() >= LEARNING_TIMEOUT
-        {
-            has_learned.store(true, Ordering::Relaxed);
-        }
-        tokio::select! {
-            () = sleep(INTERVAL) => {}
-            // Its readiness waits for this.
-            Ok(()) = updates.changed(), if !has_learned.load(Ordering::Relaxed) => {}
-        }
+        exchange.wait().await;
     }
 }

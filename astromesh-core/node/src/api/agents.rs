@@ -80,9 +80,10 @@ async fn refuse_model_for_former_agent(app: &App, name: &str) -> Result<(), Resp
 }
 
 /// Whether this node is in no mesh, knows a model `name`, and has never known such an agent. Until it has found its mesh, and while
-/// a static peer is off, it answers 503 for any agent. That must not keep `astromeshctl run` from the models.
+/// a static peer is off, it waits or answers 503 for any agent. That must not keep `astromeshctl run` from the models.
 async fn is_only_a_model(app: &App, name: &str) -> bool {
-    if app.view().is_some_and(|view| view.joined) || name == ECHO {
+    let has_joined = app.view().is_some_and(|view| view.joined);
+    if has_joined && !app.context.is_searching() || name == ECHO {
         return false;
     }
     !is_known_agent(app, name) && Box::pin(app.models.is_listed(name)).await

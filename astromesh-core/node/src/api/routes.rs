@@ -375,6 +375,16 @@ impl Route {
         is_run && self.methods.ends_with("POST")
     }
 
+    /// Whether it is for probes or scrapers, which never wait for the mesh: their timeouts are short, and they need to see such a time.
+    pub(crate) fn is_probe(&self) -> bool {
+        self.access == Access::Anyone || self.service == Some(Service::Observability)
+    }
+
+    /// Whether such a request uses sessions, files or batches, which can be deleted.
+    pub(crate) fn uses_stored_data(&self, method: &Method) -> bool {
+        self.kind == Kind::Batches || self.kind == Kind::Run && !method.is_safe()
+    }
+
     /// Whether its response is the unchanged response to the run of an agent.
     pub(crate) fn is_agent_run(&self) -> bool {
         self.path == "/v1/agents/{name}/run"
@@ -409,7 +419,7 @@ impl Route {
         may_run_agents: bool,
         request: Request<Body>,
     ) -> Response {
-        if let Some(mesh) = &app.mesh {
+        if let Some(mesh) = app.mesh.as_ref().filter(|_| !self.is_probe()) {
             mesh.wait_until_current().await;
         }
         let (path, headers) = (request.uri().path(), request.headers());

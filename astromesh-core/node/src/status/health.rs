@@ -23,6 +23,7 @@ use hyper::StatusCode;
 use maia::Url;
 use maia::view::{Member, Status, View};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The version of this daemon.
@@ -87,6 +88,10 @@ fn readiness(app: &App) -> Readiness {
         let is_alone = app.mesh.as_ref().is_some_and(|mesh| mesh.is_alone(view));
         is_alone && app.context.lifecycle.uptime() >= ALONE_AFTER
     };
+    // A slow link can take longer for this than requests wait. A node that already has clients keeps them.
+    let is_learning = |view: &View| {
+        !app.has_been_ready.load(Ordering::Relaxed) && revocation::is_learning(app, view)
+    };
     let problem = |view: &View| app.mesh.as_ref()?.address_problem(view);
     let is_isolated = !has_left && view.as_deref().is_some_and(|view| is_isolated(app, view));
     let mesh = match view.as_deref() {
@@ -111,7 +116,7 @@ fn readiness(app: &App) -> Readiness {
                 false => format!("joined; no other node has called {} yet", app.url()),
             },
         },
-        Some(view) if !has_left && revocation::is_learning(app, view) => Condition {
+        Some(view) if !has_left && is_learning(view) => Condition {
             name: "mesh".to_owned(),
             ok: false,
             detail: "learning from a member which clients are revoked".to_owned(),
@@ -140,8 +145,10 @@ fn readiness(app: &App) -> Readiness {
         _ if !mesh.ok => "joining",
         _ => "ready",
     };
+    let ready = mesh.ok && traffic.ok;
+    app.has_been_ready.fetch_or(ready, Ordering::Relaxed);
     Readiness {
-        ready: mesh.ok && traffic.ok,
+        ready,
         status: status.to_owned(),
         conditions: vec![mesh, traffic],
     }

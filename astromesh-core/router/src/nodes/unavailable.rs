@@ -135,7 +135,7 @@ impl Absences {
             });
         }
         reasons.extend(describe(missing, self.context.node.name.as_str()));
-        if !view.joined && !view.left {
+        if self.context.is_joining() {
             reasons.push("this node has not found the others yet".to_owned());
         }
         reasons

@@ -56,7 +56,10 @@ async fn missing(name: &str, daemon: &DaemonClient) -> Option<String> {
         is_same_model(model, name) || name.rsplit_once(':').is_some_and(|(it, _)| it == model)
     };
     let has_prefix = models.prefixes.iter().any(|it| name.starts_with(it));
-    if models.incomplete || has_prefix || models.data.iter().any(|it| is_meant(&it.id)) {
+    if has_prefix || models.data.iter().any(|it| is_meant(&it.id)) {
+        return None;
+    }
+    if models.incomplete && !has_only_own_models(daemon).await {
         return None;
     }
     if let Some(advice) = agent::stopped_server(name, daemon).await {
@@ -67,6 +70,15 @@ async fn missing(name: &str, daemon: &DaemonClient) -> Option<String> {
     Some(format!(
         "there is no agent or model {name:?}{suggestion}\n{advice}"
     ))
+}
+
+/// Whether the node knows no other node, and all models of its own servers. Its list is incomplete until it has found its mesh, which
+/// a laptop does not while it is away.
+async fn has_only_own_models(daemon: &DaemonClient) -> bool {
+    match &daemon.servers_or_empty().await.nodes[..] {
+        [own] => own.models.iter().all(|server| !server.incomplete),
+        _ => false,
+    }
 }
 
 /// Reads a question: a line, or several between `"""`. `None` at the end of the conversation.

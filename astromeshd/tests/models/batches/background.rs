@@ -195,6 +195,8 @@ async fn a_run_that_waits_for_its_agent_survives_a_restart_of_its_only_node() {
     let agent = format!("http: {{url: '{}', health: /healthz}}", server.url("/run"));
     write_agent(mesh.agents.path(), "ana", &agent);
     let node = mesh.start("desk", &home, &[]).await;
+    // A token waits at a node that has just started, and the run must come before the next health check.
+    mesh.call("ana", &node, Method::GET, "/v1/agents").await;
     drop(server);
     sleep(Duration::from_millis(10)).await;
     let run = mesh.begin_run(&node, "pay").await;

@@ -1,0 +1,228 @@
+//! Who waits at a node that reaches no member, for how long, and when such a node is ready.
+
+use super::{Caller, LONGEST, REVOCATIONS, millis, node};
+use crate::mesh::background_calls::{administer, start_behind};
+use crate::mesh::key::client;
+use crate::support::{TestNode, eventually, get, settle};
+use astromesh_core::api::{HOPS_HEADER, ModelList, RevocationReceipt, Revocations};
+use astromesh_core::http::{Answer, full};
+use astromeshd::Daemon;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use hyper::{Method, Request};
+use lab::servers::scripted::{MockServer, text_response};
+use lab::{Link, free_address, throughout, within};
+use maia::key::Key;
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::{Instant, advance, sleep};
+
+/// The time of an answer that does not wait.
+const AT_ONCE: Duration = millis(100);
+
+async fn server() -> MockServer {
+    MockServer::new(|_, _| text_response("yes")).await
+}
+
+/// The first node of a mesh, and one whose seed is silent.
+async fn lone_nodes(link: &Link, node: impl Fn() -> TestNode) -> [Daemon; 2] {
+    link.pause(millis(3_600_000));
+    let silent = format!("http://{}", link.relay_to(free_address()));
+    [node().start().await, node().seed_url(silent).start().await]
+}
+
+/// Returns the status of an answer, and whether it has waited.
+async fn timed(answer: impl Future<Output = Answer>) -> (u16, bool) {
+    let asked = Instant::now();
+    let status = answer.await.status.as_u16();
+    assert!(asked.elapsed() <= LONGEST, "{:?}", asked.elapsed());
+    (status, asked.elapsed() > AT_ONCE)
+}
+
+async fn is_incomplete(node: &Daemon) -> bool {
+    let list: ModelList = get(node, "/v1/models").await.json().unwrap();
+    list.incomplete
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_a_key_only_tokens_and_stored_data_wait_and_only_at_first() {
+    let (key, server, link) = (Key::generate(), server().await, Link::new(millis(0), 1_000));
+    // The wait does not grow with the rounds.
+    let near = || node("near", Some(&key), &server).mesh("gossip_interval: 5");
+    let nodes = lone_nodes(&link, near).await;
+    let check = async |near: &Daemon| {
+        let ana = Caller::new(near, Some(&key), "ana");
+        let stranger = Caller::new(near, Some(&Key::generate()), "ana");
+        let (operator, url) = (client(&[&key]), near.url());
+        let operate = async |method, path, body: &[u8]| {
+            let answer = operator.send(&url, method, path, Some(body.to_vec()));
+            answer.await.unwrap()
+        };
+        let query = br#"{"query": "hello"}"#;
+        for is_first in [true, false] {
+            let asked = [
+                (ana.chat("near").boxed_local(), (200, is_first)),
+                (ana.get("/healthz").boxed_local(), (200, false)),
+                (ana.get("/metrics").boxed_local(), (200, false)),
+                (stranger.chat("near").boxed_local(), (401, false)),
+                (
+                    operate(Method::GET, "/v1/system/status", b"").boxed_local(),
+                    (200, false),
+                ),
+                (
+                    operate(Method::POST, "/v1/agents/near/run", query).boxed_local(),
+                    (200, is_first),
+                ),
+            ];
+            let (answers, expected): (Vec<_>, Vec<_>) = asked.into_iter().unzip();
+            assert_eq!(join_all(answers.into_iter().map(timed)).await, expected);
+        }
+    };
+    tokio::join!(check(&nodes[0]), check(&nodes[1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_programs_and_nodes_without_a_key_wait_only_for_unknown_names() {
+    let (server, link) = (server().await, Link::new(millis(0), 1_000));
+    for key in [Some(Key::generate()), None] {
+        let near = || node("near", key.as_ref(), &server).api("trust_local: true");
+        let nodes = lone_nodes(&link, near).await;
+        let check = async |near: &Daemon, unknown: u16| {
+            let program = Caller::new(near, key.as_ref(), "ana");
+            assert_eq!(timed(program.chat("near")).await, (200, false));
+            assert_eq!(timed(program.run("near")).await, (200, false));
+            assert_eq!(timed(program.get("/v1/models")).await, (200, false));
+            assert_eq!(timed(program.get("/v1/models/near")).await, (200, false));
+            assert_eq!(timed(program.chat("typo")).await, (unknown, true));
+            assert_eq!(timed(program.chat("typo")).await, (unknown, false));
+            assert_eq!(timed(program.run("typo")).await, (unknown, false));
+            let described = timed(program.get("/v1/models/typo")).await;
+            assert_eq!(described, (unknown, false));
+        };
+        tokio::join!(check(&nodes[0], 404), check(&nodes[1], 503));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_alone_before_a_pause_waits_for_nobody() {
+    let (key, server) = (Key::generate(), server().await);
+    let near = node("near", Some(&key), &server).start().await;
+    sleep(millis(10_000)).await;
+    advance(millis(60_000)).await;
+    let ana = Caller::new(&near, Some(&key), "ana");
+    assert_eq!(timed(ana.chat("near")).await, (200, false));
+    assert_eq!(timed(ana.chat("typo")).await, (404, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_late_by_a_round_has_not_been_paused() {
+    let (key, server, link) = (Key::generate(), server().await, Link::new(millis(0), 1_000));
+    let far = start_behind(&link, node("far", Some(&key), &server)).await;
+    let near = node("near", Some(&key), &server).seed(&far).start().await;
+    settle(&[&near, &far]).await;
+    let ana = Caller::new(&near, Some(&key), "ana");
+    link.pause(millis(600_000));
+    advance(millis(2_000)).await;
+    assert_eq!(timed(ana.chat("near")).await, (200, false));
+    advance(millis(6_000)).await;
+    assert_eq!(timed(ana.get("/healthz")).await, (200, false));
+    assert_eq!(timed(ana.chat("near")).await, (200, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_woken_node_does_not_wait_for_members_that_have_gone_meanwhile() {
+    let (key, server, link) = (Key::generate(), server().await, Link::new(millis(0), 1_000));
+    let member = |name| node(name, Some(&key), &server);
+    let far = member("far").start().await;
+    let one = start_behind(&link, member("one").seed(&far)).await;
+    let two = start_behind(&link, member("two").seed(&far)).await;
+    let near = member("near").seed(&far).start().await;
+    settle(&[&near, &far, &one, &two]).await;
+    link.pause(millis(600_000));
+    advance(millis(20_000)).await;
+    let ana = Caller::new(&near, Some(&key), "ana");
+    let asked = Instant::now();
+    assert_eq!(ana.chat("near").await.status, 200);
+    assert!(asked.elapsed() < millis(1_500), "{:?}", asked.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_member_that_comes_an_hour_later_stops_nothing() {
+    let (key, server) = (Key::generate(), server().await);
+    let (port, link) = (free_address().port(), Link::new(millis(600), 1_000));
+    let near = node("near", Some(&key), &server).port(port);
+    let far = node("far", Some(&key), &server).seed_url(format!("http://127.0.0.1:{port}"));
+    let far = start_behind(&link, far).await;
+    administer(&far, &key, REVOCATIONS, "revoked").await;
+    link.pause(millis(3_600_000));
+    let near = near.start().await;
+    assert_eq!(get(&near, "/readyz").await.status, 200);
+    sleep(millis(3_590_000)).await;
+
+    let ana = Caller::new(&near, Some(&key), "ana");
+    let revoked = Caller::new(&near, Some(&key), "revoked");
+    while revoked.get("/v1/models/near").await.status != 401 {
+        assert_eq!(timed(ana.chat("near")).await, (200, false));
+        assert_eq!(get(&near, "/readyz").await.status, 200);
+        sleep(millis(100)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_on_a_slow_link_is_not_ready_before_it_has_the_revocations() {
+    let (key, server) = (Key::generate(), server().await);
+    let link = Link::new(millis(600), 1_000);
+    let far = start_behind(&link, node("far", Some(&key), &server)).await;
+    administer(&far, &key, REVOCATIONS, "revoked").await;
+    link.pause(millis(2_000));
+    let near = node("near", Some(&key), &server).seed(&far).start().await;
+    eventually("it is ready", async || {
+        get(&near, "/readyz").await.status == 200
+    })
+    .await;
+    let revoked = Caller::new(&near, Some(&key), "revoked");
+    assert_eq!(timed(revoked.chat("near")).await, (401, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_call_learns_a_missed_revocation_from_its_callers() {
+    let (key, server) = (Key::generate(), server().await);
+    let to_far = Link::new(millis(0), 1_000);
+    let far = start_behind(&to_far, node("far", Some(&key), &server)).await;
+    let near = node("near", Some(&key), &server).seed(&far).start().await;
+    // A node without any revocation publishes no hash.
+    administer(&far, &key, REVOCATIONS, "earlier").await;
+    settle(&[&near, &far]).await;
+
+    // The member that has taken the command reaches only `far`.
+    let decision = Revocations::default().decide("revoked", true, 1);
+    let body = json!(RevocationReceipt {
+        revocations: decision.unwrap(),
+        ..RevocationReceipt::default()
+    });
+    let request = Request::post(REVOCATIONS).header(HOPS_HEADER, 1);
+    let request = request.body(full(body.to_string())).unwrap();
+    let told = client(&[&key]).send_request(&far.url(), request).await;
+    assert_eq!(told.unwrap().status, 200);
+    to_far.close();
+    let revoked = Caller::new(&near, Some(&key), "revoked");
+    within(millis(1_200), "it is refused", async || {
+        revoked.chat("near").await.status == 401
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_of_models_is_incomplete_until_the_node_knows_its_members() {
+    let (server, link) = (server().await, Link::new(millis(0), 1_000));
+    let [first, cut_off] = lone_nodes(&link, || node("near", None, &server)).await;
+    assert!(is_incomplete(&first).await);
+    sleep(LONGEST).await;
+    assert!(!is_incomplete(&first).await);
+    throughout(millis(20_000), "it is incomplete", async || {
+        is_incomplete(&cut_off).await
+    })
+    .await;
+    let joined = node("joined", None, &server).seed(&first).start().await;
+    assert!(!is_incomplete(&joined).await);
+}
