@@ -7,6 +7,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{RData, RecordType};
 use hickory_resolver::{Resolver, TokioResolver};
 use maia::tokio::dns;
+use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -41,14 +42,14 @@ pub(crate) struct LookupError {
 
 impl LookupError {
     /// An error that does not come from failing name servers, as far as is known.
-    pub(crate) fn new(reason: impl ToString) -> Self {
+    pub(crate) fn new(reason: impl Display) -> Self {
         Self {
             reason: reason.to_string(),
             is_outage: false,
         }
     }
 
-    fn outage(reason: impl ToString) -> Self {
+    fn outage(reason: impl Display) -> Self {
         Self {
             is_outage: true,
             ..Self::new(reason)
