@@ -75,7 +75,7 @@ pub struct CommandLine {
     /// print JSON instead of text
     #[argh(switch)]
     pub(crate) json: bool,
-    /// the timeout in seconds, or with a unit as in `500ms` or `2m`; the default is 5 s, unless the help of the command names another
+    /// the timeout in seconds, or with a unit as in `500ms` or `2m`; the default is 5 s, unless the help of the command names another, and 3 s more with a token
     #[argh(option, arg_name = "time", from_str_fn(seconds))]
     pub(crate) timeout: Option<Duration>,
     /// the command

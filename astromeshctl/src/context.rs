@@ -25,6 +25,9 @@ const PORT: u16 = 8000;
 /// The default of `--timeout`, for commands that the daemon answers at once.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A node that has just started or woken lets a token wait for so long, before it waits for the members that a command asks about.
+const TOKEN_WAIT: Duration = Duration::from_secs(3);
+
 /// The global options and the environment.
 #[derive(Debug)]
 pub(crate) struct Context {
@@ -50,7 +53,11 @@ impl Context {
             authorities: self.authorities(&url)?,
             ..credentials(&self.environment, &url)?
         };
-        let timeout = self.timeout.unwrap_or(default_timeout);
+        let timeout = match self.timeout {
+            Some(timeout) => timeout,
+            None if credentials.token.is_some() => default_timeout + TOKEN_WAIT,
+            None => default_timeout,
+        };
         Ok(DaemonClient::new(url, timeout, credentials))
     }
 

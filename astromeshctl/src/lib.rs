@@ -130,6 +130,34 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_token_adds_the_wait_of_a_woken_node_only_to_the_default_timeout() {
+        for (token, timeout, expected) in [
+            (None, None, 5),
+            (Some("t"), None, 8),
+            (Some("t"), Some(5), 5),
+        ] {
+            let context = Context {
+                url: Some("http://127.0.0.1:1".to_owned()),
+                ca_cert: None,
+                timeout: timeout.map(Duration::from_secs),
+                json: false,
+                environment: Environment {
+                    url: None,
+                    port: None,
+                    key: Ok(None),
+                    token: token.map(Into::into),
+                    ca_cert: None,
+                    local: None,
+                },
+            };
+            let client = context
+                .client(context::DEFAULT_TIMEOUT)
+                .expect("valid settings");
+            assert_eq!(client.timeout().as_secs(), expected);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_silent_handshake_is_reported_with_the_time_that_it_took() {
         use astromesh_client::client::{Credentials, DaemonClient};
