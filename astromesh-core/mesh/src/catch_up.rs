@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// How long after a start or a pause requests may wait. Members call a missing seed in each gossip round, which takes 2 s by default,
-/// and `astromeshctl` gives up after 5 s.
+/// How long after a start or a pause requests may wait. Members call a missing seed in each gossip round, which takes 2 s by default.
+/// `astromeshctl` allows for this time.
 const LONGEST_WAIT: Duration = Duration::from_secs(3);
 
 /// A list that all nodes of a mesh with a key must have before they answer.

@@ -80,6 +80,8 @@ impl NodeContext {
         };
         let mut updates = mesh.updates();
         while let Some(end) = mesh.catch_up.search_end() {
+            // A node that stops waits for this request too.
+            let _waiting = self.local_load.begin();
             // With the box, the requests of a node that knows its members need no memory for this.
             if timeout_at(end, Box::pin(is_found())).await != Ok(false) {
                 return;

@@ -41,10 +41,16 @@ impl Models {
     pub(crate) async fn search(&self, sender: &Sender, fits: impl Fn(&ModelServer) -> bool) {
         let is_found = || async {
             let providers = self.providers_for(sender.is_local);
-            if self.has(Service::Inference) && providers.servers().iter().any(&fits) {
+            let others = self.router.inventory.others();
+            // A member that has gone meanwhile would hold up a request for lists.
+            if self.has(Service::Inference) && providers.servers().iter().any(&fits)
+                || others
+                    .lists()
+                    .any(|(_, node, _)| node.models.iter().any(&fits))
+            {
                 return true;
             }
-            let (nodes, _) = self.nodes(sender.origin, &providers, Need::Missing).await;
+            let (nodes, _) = self.nodes(sender.origin, &providers, Need::Routing).await;
             nodes.iter().flat_map(|node| &node.models).any(&fits)
         };
         if self.may_forward(sender.origin) {
@@ -52,12 +58,14 @@ impl Models {
         }
     }
 
+    /// Waits while this node may not know all members, until a server that `sender` may use has the model `name`.
+    pub async fn search_by_name(&self, sender: &Sender, name: &str) {
+        let has_it = |server: &ModelServer| names::find(server, name).is_some();
+        self.search(sender, has_it).await;
+    }
+
     /// Returns the models of this node and, unless another node asks, those of all others.
     pub async fn list(&self, wanted: &ListRequest) -> ModelList {
-        if let Some(name) = wanted.model().filter(|_| wanted.is_for_people()) {
-            let has_it = |server: &ModelServer| names::find(server, &name).is_some();
-            self.search(&wanted.sender, has_it).await;
-        }
         let may_miss_members = self.context.is_joining() || self.context.is_searching();
         let providers = self.providers_for(wanted.sender.is_local);
         let nodes = self.nodes(wanted.sender.origin, &providers, Need::Routing);

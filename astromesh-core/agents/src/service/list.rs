@@ -54,7 +54,7 @@ impl Agents {
     }
 
     /// Waits while this node may not know all members, until it or a member has the agent or the MCP tool `name`.
-    pub(crate) async fn search(&self, name: &str) {
+    pub async fn search(&self, name: &str) {
         let is_found = || async {
             let names = self.names();
             let names: Vec<&str> = names.iter().map(String::as_str).collect();

@@ -73,6 +73,12 @@ pub(crate) async fn serve(app: &Arc<App>, sender: Sender, request: Request<Body>
 }
 
 async fn list(app: &App, wanted: &ListRequest) -> Response {
+    if let Some(name) = wanted.model().filter(|_| wanted.is_for_people()) {
+        match name.strip_prefix(PREFIX) {
+            Some(agent) => app.agents.search(agent).await,
+            None => app.models.search_by_name(&wanted.sender, &name).await,
+        }
+    }
     let mut list = app.models.list(wanted).await;
     if wanted.is_for_people() && wanted.sender.may_run_agents {
         add_agents(app, &mut list);

@@ -93,6 +93,8 @@ async fn own_programs_and_nodes_without_a_key_wait_only_for_unknown_names() {
             assert_eq!(timed(program.run("near")).await, (200, false));
             assert_eq!(timed(program.get("/v1/models")).await, (200, false));
             assert_eq!(timed(program.get("/v1/models/near")).await, (200, false));
+            let agent = timed(program.get("/v1/models/agent/near")).await;
+            assert_eq!(agent, (200, false));
             assert_eq!(timed(program.chat("typo")).await, (unknown, true));
             assert_eq!(timed(program.chat("typo")).await, (unknown, false));
             assert_eq!(timed(program.run("typo")).await, (unknown, false));
@@ -142,8 +144,24 @@ async fn a_woken_node_does_not_wait_for_members_that_have_gone_meanwhile() {
     advance(millis(20_000)).await;
     let ana = Caller::new(&near, Some(&key), "ana");
     let asked = Instant::now();
-    assert_eq!(ana.chat("near").await.status, 200);
+    for model in ["near", "far"] {
+        assert_eq!(ana.chat(model).await.status, 200);
+    }
     assert!(asked.elapsed() < millis(1_500), "{:?}", asked.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_stops_answers_the_requests_that_wait() {
+    let (key, server) = (Key::generate(), server().await);
+    for (key, model, status) in [(Some(&key), "near", 200), (None, "typo", 404)] {
+        let near = node("near", key, &server).start().await;
+        let ana = Caller::new(&near, key, "ana");
+        let stop = async {
+            sleep(millis(700)).await;
+            near.stop().await;
+        };
+        assert_eq!(tokio::join!(ana.chat(model), stop).0.status, status);
+    }
 }
 
 #[tokio::test(start_paused = true)]
