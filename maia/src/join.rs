@@ -4,8 +4,10 @@
 //! introduces itself to some of them. A seed is one address here; the driver of the node resolves names. A seed at which the
 //! node itself answers is contacted again only if it is not the node's own address.
 
+pub(crate) mod extra_gossip;
 pub(crate) mod failure;
 pub(crate) mod former;
+mod mass_start;
 pub(crate) mod progress;
 mod recall;
 
@@ -21,7 +23,7 @@ use crate::time::Instant;
 use failure::{FailedAttempt, SeedFailure};
 use std::time::Duration;
 
-/// Members that a new node introduces itself to, and how many at a time.
+/// Members that a new node introduces itself to, except in a mass start, and how many at a time.
 const INTRODUCTIONS: usize = 64;
 const INTRODUCTIONS_AT_ONCE: usize = 8;
 
@@ -154,22 +156,31 @@ impl Node {
         if let Some(member) = member.filter(|_| self.local.round() != round) {
             self.announce(member.url().clone());
         }
-        // Few nodes know the latest members, so those come first.
-        let mut others: Vec<&MemberUpdate> = entries
-            .iter()
-            .filter(|entry| Some(&entry.record.id) != speaker)
-            .filter(|entry| entry.record.id != *self.local.id())
-            .collect();
-        others.sort_by_key(|entry| std::cmp::Reverse(entry.record.version.incarnation));
-        let others = others.into_iter().take(INTRODUCTIONS);
-        let others = others.map(|entry| entry.record.id.clone());
+        let others = self.introductions(speaker, entries);
         // After a round, gossip has told most of them. If many nodes start on a busy machine, further introductions only delay it.
         let time = self
             .config
             .gossip_interval
             .max(self.config.exchange_timeout);
-        self.join.begin_introductions(others, self.now + time);
+        self.join
+            .begin_introductions(others.into_iter(), self.now + time);
         self.publication.changed();
+    }
+
+    /// The members that this node introduces itself to, after `seed` has answered with `entries`.
+    fn introductions(&mut self, seed: Option<&NodeId>, entries: &[MemberUpdate]) -> Vec<NodeId> {
+        if self.is_mass_start() {
+            return self.few_introductions(seed);
+        }
+        // Few nodes know the latest members, so those come first.
+        let mut others: Vec<&MemberUpdate> = entries
+            .iter()
+            .filter(|entry| Some(&entry.record.id) != seed)
+            .filter(|entry| entry.record.id != *self.local.id())
+            .collect();
+        others.sort_by_key(|entry| std::cmp::Reverse(entry.record.version.incarnation));
+        let others = others.into_iter().take(INTRODUCTIONS);
+        others.map(|entry| entry.record.id.clone()).collect()
     }
 
     /// Sends as many of the introductions as may be in flight.

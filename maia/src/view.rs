@@ -13,7 +13,7 @@ pub use crate::join::failure::SeedFailure;
 use crate::legacy::texts::is_silence;
 pub use crate::message::Status;
 use crate::record::Record;
-use crate::time::Instant;
+use crate::time::{Instant, UnixTime};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +100,8 @@ pub struct Member {
     /// When another node last called this node, and whether a call is overdue. Not known of other members.
     pub(crate) last_called: Option<Instant>,
     pub(crate) is_unreached: bool,
+    /// Whether many members of this node have just started. Not known of other members.
+    pub(crate) sees_mass_start: bool,
     /// Why it is suspect or dead.
     pub reason: Option<Reason>,
 }
@@ -196,6 +198,7 @@ impl Member {
             rejects_this_node: false,
             last_called: None,
             is_unreached: false,
+            sees_mass_start: false,
             reason: None,
         }
     }
@@ -236,6 +239,11 @@ impl Member {
         self.record.ext.as_ref()?.version.as_ref()
     }
 
+    /// When it started, by its own clock. The time is renewed with each incarnation, for example after its machine has slept.
+    pub fn started_at(&self) -> UnixTime {
+        UnixTime::from_unix_millis(self.record.version.incarnation.unix_millis())
+    }
+
     /// The application metadata.
     pub fn metadata(&self) -> &Metadata {
         self.record.metadata()
@@ -267,6 +275,12 @@ impl FromIterator<Member> for View {
 }
 
 impl View {
+    /// Whether more than eight other members have started within about ten seconds. If each of them calls all others now, the new
+    /// connections delay the mesh, so postpone such calls if you can.
+    pub fn is_mass_start(&self) -> bool {
+        self.me().is_some_and(|me| me.sees_mass_start)
+    }
+
     /// The member with this id.
     pub fn member(&self, id: &NodeId) -> Option<&Member> {
         if let Some(me) = self.me().filter(|me| me.id() == id) {

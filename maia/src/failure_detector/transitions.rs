@@ -26,6 +26,7 @@ impl Node {
 
     pub(crate) fn report_joined(&mut self, id: &NodeId, reason: Reason) {
         self.tombstones.remove(id);
+        self.extra_gossip.note_news();
         if let Some(member) = self.table.get(id) {
             self.join.former.met_again(member.url());
             let known = self.detector.time(self.now).since(member.first_heard);

@@ -8,6 +8,7 @@
 use super::announcement_queue::AnnouncementQueue;
 use crate::address::Url;
 use crate::gossip;
+use crate::membership::member::{MemberState, Verification};
 use crate::message::MeshRequest;
 use crate::node::Node;
 use crate::node::pending::Purpose;
@@ -18,8 +19,22 @@ pub(crate) const NOTIFIED_AT_ONCE: usize = 64;
 impl Node {
     /// Sends the record of this node to up to [`NOTIFIED_AT_ONCE`] members, whatever the rate limit allows.
     pub(crate) fn notify_members(&mut self) {
+        self.notify(|_| true);
+    }
+
+    /// Announces a change of the program. Programs often complete their record just after their start, so in a mass start, each
+    /// newcomer would open a connection to each member. The extra gossip spreads the change instead.
+    fn announce_change(&mut self) {
+        if self.is_part_of_mass_start() {
+            self.notify(|member| member.verification == Verification::Verified);
+        } else {
+            self.notify_members();
+        }
+    }
+
+    fn notify(&mut self, is_suitable: impl Fn(&MemberState) -> bool) {
         self.announcements.has_change = false;
-        for (_, url) in gossip::peers(&self.table, NOTIFIED_AT_ONCE, &mut self.rng, |_| true) {
+        for (_, url) in gossip::peers(&self.table, NOTIFIED_AT_ONCE, &mut self.rng, is_suitable) {
             self.announce(url);
         }
     }
@@ -44,7 +59,7 @@ impl Node {
             return;
         }
         if self.announcements.take_change(self.now) {
-            self.notify_members();
+            self.announce_change();
         }
         for url in std::mem::take(&mut self.announcements.outdated) {
             if self.has_member_at(&url) {

@@ -331,7 +331,7 @@ fn a_node_paused_for_a_minute_recovers_within_ten_seconds() {
 #[test]
 #[ignore = "slow"]
 fn probes_prevent_false_suspicion_when_gossip_is_slow() {
-    let mut mesh = Sim::empty(18, shortest_timeouts());
+    let mut mesh = Sim::empty(19, shortest_timeouts());
     mesh.network().loss = 0.05;
     mesh.start("n0", &[]);
     for n in 1..50 {

@@ -1,6 +1,7 @@
 //! How nodes join: start order, load balancers as seeds, and seeds that change.
 
 mod former_members;
+mod mass_start;
 mod slow_networks;
 
 use maia::sim::Sim;
