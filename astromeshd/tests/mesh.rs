@@ -14,6 +14,7 @@ mod invitations;
 pub(crate) mod key;
 mod last_seen;
 mod lost_nodes;
+mod mass_start;
 mod members;
 mod membership;
 mod older;

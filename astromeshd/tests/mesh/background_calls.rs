@@ -32,7 +32,7 @@ async fn mesh(size: usize, key: &str) -> Vec<Daemon> {
 }
 
 /// How many requests for `route` the nodes have answered.
-async fn calls(nodes: &[Daemon], route: &str) -> u64 {
+pub(super) async fn calls(nodes: &[Daemon], route: &str) -> u64 {
     let route = format!("route=\"{route}\"");
     let mut sum = 0;
     for node in nodes {

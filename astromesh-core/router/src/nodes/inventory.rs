@@ -157,6 +157,7 @@ pub enum Need {
 }
 
 /// Another node, as the source of a list.
+#[derive(Clone)]
 struct Source {
     id: NodeId,
     name: String,
@@ -550,23 +551,14 @@ impl NodeQueries {
             let peers = self.network.static_peers().all();
             return peers.map(|peer| self.peer_source(&peer)).collect();
         };
-        let inference = Service::Inference.label();
         let mut failing = match need {
             Need::Health | Need::Load => self.context.loads.failing_replicas(),
             Need::Routing | Need::Missing => Vec::new(),
         };
         failing.retain(|it| it.health != Health::Healthy || it.failures.recent().is_some());
-        let source = |member: &Member| Source {
-            is_failing: failing.iter().any(|replica| replica.member == *member.id()),
-            id: member.id().clone(),
-            name: member.name().to_string(),
-            url: member.url().clone(),
-            number: member.metadata().get(NUMBER).map(str::to_owned),
-            active_requests: self.context.loads.member(member.id()).in_flight(),
-            has_agents: !member.agents().is_empty(),
-            has_models: member.services().contains(&inference),
-            can_answer: matches!(member.status, Status::Alive | Status::Suspect)
-                && !member.is_unreachable,
+        let source = |member: &Member| {
+            let is_failing = failing.iter().any(|replica| replica.member == *member.id());
+            self.member_source(member, is_failing)
         };
         let view = mesh.view();
         let members = view.members.iter();
@@ -581,6 +573,21 @@ impl NodeQueries {
             .filter(|member| !is_current(member))
             .map(source)
             .collect()
+    }
+
+    fn member_source(&self, member: &Member, is_failing: bool) -> Source {
+        Source {
+            id: member.id().clone(),
+            name: member.name().to_string(),
+            url: member.url().clone(),
+            number: member.metadata().get(NUMBER).map(str::to_owned),
+            active_requests: self.context.loads.member(member.id()).in_flight(),
+            is_failing,
+            has_agents: !member.agents().is_empty(),
+            has_models: member.services().contains(&Service::Inference.label()),
+            can_answer: matches!(member.status, Status::Alive | Status::Suspect)
+                && !member.is_unreachable,
+        }
     }
 
     fn peer_source(&self, peer: &Candidate<'_>) -> Source {

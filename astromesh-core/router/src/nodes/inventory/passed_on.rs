@@ -2,18 +2,24 @@
 //!
 //! If each node asked each other one, hundreds that start at once would send tens of thousands of requests. But whoever has a list can
 //! pass it on: a node asks a few others for everything that it lacks, and after some rounds all nodes have all lists.
+//!
+//! In a mass start, random members have no lists yet, and each call to one needs new connections. So all nodes ask the oldest member, which
+//! is usually the seed, and only that member asks the owners. The configured seeds would not do: nodes can be each other's seeds, and would
+//! wait for each other.
 
 use super::{
-    FetchState, Inventory, LISTS_PATH, MAX_BYTES, MAX_LIST_BYTES, Need, NodeQueries, OtherNode,
-    OtherNodes, RECENT_LOAD_TTL, REQUEST_TIMEOUT, Source, pause,
+    FetchState, Inventory, LISTS_PATH, MAX_BYTES, MAX_LIST_BYTES, NUMBER, Need, NodeQueries,
+    OtherNode, OtherNodes, RECENT_LOAD_TTL, REQUEST_TIMEOUT, Source, pause,
 };
 use crate::network::ask::json_post;
 use astromesh_core::api::{NodeServers, ServerList, WantedLists};
+use astromesh_core::config::settings::Service;
 use astromesh_core::http::full;
 use astromesh_mesh::Membership;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
 use maia::NodeId;
+use maia::view::{Member, Status};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -29,6 +35,10 @@ const MAX_WANTED: usize = 1_000;
 /// The owners are asked after this number of consecutive rounds in which members sent only their own lists. One round is not enough,
 /// because members that have just started have no other lists yet.
 const FRUITLESS_ROUNDS: usize = 2;
+
+/// In a mass start, a node gives the oldest member up after this number of consecutive rounds without a list. That member has to learn of
+/// the owners and ask them first, and it is busy.
+const FRUITLESS_ROUNDS_AT_OLDEST: usize = 8;
 
 /// What a round has brought.
 #[derive(Default)]
@@ -89,31 +99,63 @@ impl OtherNodes {
 }
 
 impl NodeQueries {
-    /// While many lists are missing, asks a few members for all of them. Returns when the owners have to be asked for the rest.
+    /// Asks a few members for all missing lists, in a mass start or while many are missing. Returns when the owners have to be asked for
+    /// the rest.
     pub(super) async fn learn_lists(self: &Arc<Self>, mesh: &Membership) {
-        let mut fruitless = 0;
+        let (mut fruitless, mut fruitless_at_oldest) = (0, 0);
         loop {
             let (mut missing, without_number): (Vec<_>, Vec<_>) = self
                 .sources(Need::Routing)
                 .into_iter()
                 .partition(|source| source.number.is_some());
             missing.retain(|source| source.can_answer);
-            if missing.len() <= MANY || fruitless == FRUITLESS_ROUNDS {
+            if missing.is_empty() {
                 return;
             }
-            self.request_from(without_number, Need::Routing);
-            let round = self.ask_some_members(missing).await;
-            // If answers are late, a call to each owner would delay them further.
-            if round.answers == ASKED && round.lists <= ASKED {
-                fruitless += 1;
+            if fruitless_at_oldest < FRUITLESS_ROUNDS_AT_OLDEST
+                && let Some(oldest) = self.oldest_in_mass_start(mesh)
+            {
+                self.request_from(without_number, Need::Routing);
+                if self.ask_members(vec![oldest], missing).await.lists == 0 {
+                    fruitless_at_oldest += 1;
+                } else {
+                    fruitless_at_oldest = 0;
+                }
+            } else if missing.len() > MANY && fruitless < FRUITLESS_ROUNDS {
+                self.request_from(without_number, Need::Routing);
+                let asked = self.rngs.rng().sample(missing.clone(), ASKED);
+                let round = self.ask_members(asked, missing).await;
+                // If answers are late, a call to each owner would delay them further.
+                if round.answers == ASKED && round.lists <= ASKED {
+                    fruitless += 1;
+                } else {
+                    fruitless = 0;
+                }
             } else {
-                fruitless = 0;
+                return;
             }
             pause(mesh).await;
         }
     }
 
-    async fn ask_some_members(self: &Arc<Self>, missing: Vec<Source>) -> Round {
+    /// The oldest member that fetches all lists in advance. `None` if that is this node, or if there is no mass start.
+    fn oldest_in_mass_start(&self, mesh: &Membership) -> Option<Source> {
+        let view = mesh.view();
+        if !view.is_mass_start() {
+            return None;
+        }
+        let api = Service::Api.label();
+        let has_lists = |member: &&Member| {
+            let answers =
+                member.confirmed && member.status == Status::Alive && !member.is_unreachable;
+            answers && member.services().contains(&api) && member.metadata().get(NUMBER).is_some()
+        };
+        let members = view.members.iter().filter(has_lists);
+        let oldest = members.min_by_key(|member| (member.started_at(), member.id()))?;
+        (!oldest.is_local).then(|| self.member_source(oldest, false))
+    }
+
+    async fn ask_members(self: &Arc<Self>, asked: Vec<Source>, missing: Vec<Source>) -> Round {
         let numbers = missing.iter().filter_map(|source| {
             let number = source.number.clone()?;
             Some((source.id.to_string(), number))
@@ -124,12 +166,8 @@ impl NodeQueries {
         let wanted = json_post(LISTS_PATH, &wanted);
         let mut missing: BTreeMap<_, _> = missing
             .into_iter()
-            .map(|source| (source.id.to_string(), Arc::new(source)))
+            .map(|source| (source.id.to_string(), source))
             .collect();
-        let asked = self
-            .rngs
-            .rng()
-            .sample(missing.values().cloned().collect(), ASKED);
         let mut requests = JoinSet::new();
         for source in asked {
             let (queries, wanted) = (Arc::clone(self), wanted.clone());
@@ -161,6 +199,9 @@ impl NodeQueries {
             });
             round.answers += 1;
             round.lists += added;
+        }
+        if round.lists > 0 {
+            self.inventory.changes.notify();
         }
         round
     }
