@@ -31,3 +31,4 @@ mod short_failures;
 mod sleep;
 mod slow_connections;
 mod slow_networks;
+mod wake_ups;

@@ -2,7 +2,6 @@
 
 use crate::forwarding::give_up::{AskedNode, Liveness, LivenessChecks, StreamWatch};
 use crate::health::health_check::HealthChecks;
-use crate::health::load_report::LoadReport;
 use crate::network::Network;
 use crate::request::headers;
 use crate::request::rejection::ran_nothing;
@@ -48,7 +47,6 @@ pub(crate) struct Forwarder {
     context: Arc<NodeContext>,
     network: Arc<Network>,
     health: Arc<HealthChecks>,
-    load_report: Arc<LoadReport>,
     liveness: LivenessChecks,
 }
 
@@ -57,14 +55,12 @@ impl Forwarder {
         context: &Arc<NodeContext>,
         network: &Arc<Network>,
         health: &Arc<HealthChecks>,
-        load_report: &Arc<LoadReport>,
         liveness: LivenessChecks,
     ) -> Self {
         Self {
             context: Arc::clone(context),
             network: Arc::clone(network),
             health: Arc::clone(health),
-            load_report: Arc::clone(load_report),
             liveness,
         }
     }
@@ -92,11 +88,8 @@ pub(crate) struct InFlight {
 
 impl InFlight {
     pub(crate) fn new(forwarder: &Arc<Forwarder>, load: &Arc<MemberLoad>) -> Self {
-        let guard = Some(load.begin());
-        forwarder.load_report.notify();
-        forwarder.health.end_pause();
         Self {
-            guard,
+            guard: Some(load.begin()),
             permits: [None, None],
             forwarder: Arc::clone(forwarder),
             member: None,
@@ -108,6 +101,7 @@ impl InFlight {
     }
 
     pub(crate) fn with_member(mut self, id: &NodeId, url: &Url) -> Self {
+        self.forwarder.health.end_pause();
         self.member = Some(AskedNode::new(id, url));
         self
     }
@@ -139,7 +133,6 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         self.permits = [None, None];
         drop(self.guard.take());
-        self.forwarder.load_report.notify();
     }
 }
 

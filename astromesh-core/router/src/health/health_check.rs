@@ -26,8 +26,8 @@ const TIMEOUT: Duration = Duration::from_millis(1_750);
 /// member may be cut off from this node alone.
 pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(30);
 
-/// After so many intervals without requests and unhealthy nodes the checks pause: waking up is most of what an idle node
-/// costs.
+/// After so many intervals without unhealthy nodes and without requests at other nodes, the checks pause: waking up is most of what an
+/// idle node costs.
 const IDLE_INTERVALS: usize = 10;
 
 /// The longest pause.
@@ -36,7 +36,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How often failed requests are summarized in the log.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A pause of the health checks, which ends with the next request.
+/// A pause of the health checks, which ends with the next request to another node.
 #[derive(Debug, Default)]
 struct IdlePause {
     is_on: AtomicBool,
@@ -96,7 +96,7 @@ impl HealthChecks {
         self.suspects.lock().insert(id.clone());
     }
 
-    /// A request begins, so this node is not idle any more.
+    /// A request to another node begins.
     pub(crate) fn end_pause(&self) {
         self.idle_pause.end();
     }
@@ -140,7 +140,8 @@ impl HealthChecks {
                 summarized = Instant::now();
                 self.ejections.report_failures(&mut summary);
             }
-            let is_idle = unhealthy.is_empty() && self.context.loads.total() == 0;
+            let only_local = self.context.loads.total() <= self.context.local_load.from_here();
+            let is_idle = unhealthy.is_empty() && only_local;
             idle_intervals = if is_idle { idle_intervals + 1 } else { 0 };
             // The answer to a pending check may be older than the suspicion, which therefore waits for the next check.
             let is_due = |id: &NodeId| !pending.contains(id);
@@ -211,6 +212,7 @@ impl HealthChecks {
     pub(crate) async fn responds(&self, url: &Url) -> Option<bool> {
         let pool = self.network.connections(url);
         let link = pool.link(url);
+        let _quick = self.lag.sample_quickly();
         let lag_before = self.lag.total();
         link.take_progress();
         match timeout(link.extend(TIMEOUT), pool.check_health(url)).await {

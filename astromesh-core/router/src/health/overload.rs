@@ -8,10 +8,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use thread_local::ThreadLocal;
 use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The time between two samples.
+/// The time between two samples while the thread keeps up. Each one wakes it, and the first lag is noticed at most so much later.
+const CALM_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time between two samples for [`QUICK_FOR`] after a lag, and while a timeout depends on the lag.
 const INTERVAL: Duration = Duration::from_millis(20);
+const QUICK_FOR: Duration = Duration::from_secs(1);
+
+/// A longer lag makes the samples quick. A calm sample sees only the end of a long turn of the thread, and this much of the shortest turn
+/// that exceeds [`MAX_LAG`].
+const NOTABLE_LAG: Duration = MAX_LAG
+    .saturating_add(INTERVAL)
+    .saturating_sub(CALM_INTERVAL);
 
 /// Timers are so late on an idle machine too.
 const TIMER_SLACK: Duration = Duration::from_millis(16);
@@ -44,14 +55,27 @@ pub(crate) struct LagMonitor(ThreadLocal<Arc<Mutex<Lag>>>);
 struct Lag {
     /// When the next sample is due. `None` while none are taken.
     due: Option<Instant>,
+    sampler: Option<AbortHandle>,
     /// The time since the last question.
     unused_for: Duration,
+    /// Samples are quick until then, and while there are `quick_users`.
+    quick_until: Option<Instant>,
+    quick_users: usize,
     last: Duration,
     total: Duration,
     behind_for: Duration,
     /// While the thread is behind: when the present [`GROWTH_WINDOW`] began, and the requests in flight then.
     backlog: Option<(Instant, u32)>,
     overloaded_until: Option<Instant>,
+}
+
+/// Keeps the samples of a thread quick until it is dropped.
+pub(crate) struct QuickSamples(Arc<Mutex<Lag>>);
+
+impl Drop for QuickSamples {
+    fn drop(&mut self) {
+        self.0.lock().quick_users -= 1;
+    }
 }
 
 impl LagMonitor {
@@ -63,6 +87,7 @@ impl LagMonitor {
 
     /// Sleeps for `time`. While this thread is strained, its lag does not count.
     pub(crate) async fn sleep(&self, time: Duration) {
+        let _quick = self.sample_quickly();
         let start = Instant::now();
         let lag_before = self.total();
         sleep(time).await;
@@ -70,6 +95,13 @@ impl LagMonitor {
         {
             sleep(time).await;
         }
+    }
+
+    /// For a timeout that must not blame another node: calm samples miss the beginning of a lag.
+    pub(crate) fn sample_quickly(&self) -> QuickSamples {
+        let shared = self.0.get_or_default();
+        shared.lock().quick_users += 1;
+        QuickSamples(Arc::clone(shared))
     }
 
     /// Whether this thread should leave out optional work.
@@ -91,12 +123,17 @@ impl LagMonitor {
         let shared = self.0.get_or_default();
         let mut lag = shared.lock();
         lag.unused_for = Duration::ZERO;
+        let now = Instant::now();
+        let next = now + lag.interval(now);
         // Without a runtime, the process is about to end.
-        if lag.due.is_none()
+        if lag.due.is_none_or(|due| due > next)
             && let Ok(runtime) = Handle::try_current()
         {
-            lag.due = Some(Instant::now() + INTERVAL);
-            runtime.spawn(take_samples(Arc::clone(shared)));
+            lag.due = Some(next);
+            let sampler = runtime.spawn(take_samples(Arc::clone(shared)));
+            if let Some(slower) = lag.sampler.replace(sampler.abort_handle()) {
+                slower.abort();
+            }
         }
         lag
     }
@@ -121,6 +158,14 @@ impl Lag {
         }
     }
 
+    fn interval(&self, now: Instant) -> Duration {
+        if self.quick_users > 0 || self.quick_until.is_some_and(|until| now < until) {
+            INTERVAL
+        } else {
+            CALM_INTERVAL
+        }
+    }
+
     fn is_behind(&self, now: Instant) -> bool {
         self.last.max(self.overdue(now)) > MAX_LAG
     }
@@ -139,7 +184,11 @@ impl Lag {
     fn add_sample(&mut self, now: Instant) {
         self.last = self.overdue(now);
         self.total += self.last;
-        self.due = Some(now + INTERVAL);
+        if self.last > NOTABLE_LAG {
+            self.quick_until = Some(now + QUICK_FOR);
+        }
+        let interval = self.interval(now);
+        self.due = Some(now + interval);
         if self.last > MAX_LAG {
             self.behind_for += self.last.min(MAX_SAMPLE);
             let is_standing = self.behind_for >= WINDOW && self.last > OVERLOAD_LAG;
@@ -151,7 +200,7 @@ impl Lag {
         self.behind_for = Duration::ZERO;
         self.backlog = None;
         self.overloaded_until.take_if(|until| *until <= now);
-        self.unused_for += INTERVAL;
+        self.unused_for += interval;
         if self.unused_for >= IDLE_AFTER && self.overloaded_until.is_none() {
             self.due = None;
         }
@@ -181,6 +230,8 @@ mod tests {
             (&[400, 600, 900, 1_200], true),
         ] {
             assert!(!monitor.is_strained());
+            // A first lag makes the samples quick.
+            block(400).await;
             for lag in lags {
                 block(*lag).await;
             }
@@ -212,6 +263,46 @@ mod tests {
                 must_shed = monitor.must_shed(|| count);
             }
             assert_eq!(must_shed, expected, "{lag} {in_flight:?}");
+        }
+    }
+
+    /// How long a thread whose turns take so long accepts requests, if the first one begins `phase` after a question.
+    async fn time_until_overload(monitor: &LagMonitor, phase: u64, turn: u64) -> Duration {
+        monitor.total();
+        sleep(Duration::from_millis(phase)).await;
+        let start = Instant::now();
+        while !monitor.must_shed(|| start.elapsed().as_millis() as u32 / 10) {
+            assert!(start.elapsed() < 10 * WINDOW, "{phase} {turn}");
+            block(turn).await;
+        }
+        start.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calm_samples_delay_the_load_shedding_by_at_most_two_turns() {
+        for turn in [290, 300, 400, 510, 600, 1_200] {
+            for phase in (0..250).step_by(25) {
+                let (calm, quick) = (LagMonitor::default(), LagMonitor::default());
+                let _quick = quick.sample_quickly();
+                let earliest = time_until_overload(&quick, phase, turn).await;
+                let time = time_until_overload(&calm, phase, turn).await;
+                let limit = earliest + Duration::from_millis(2 * turn);
+                assert!(time <= limit, "{phase} {turn}: {time:?}, not {earliest:?}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_lag_between_calm_samples_ends_no_timeout() {
+        for phase in (0..250).step_by(25) {
+            let monitor = Arc::new(LagMonitor::default());
+            monitor.total();
+            sleep(Duration::from_millis(phase)).await;
+            let waiting = Arc::clone(&monitor);
+            let timeout = tokio::spawn(async move { waiting.sleep(MAX_LAG).await });
+            sleep(3 * INTERVAL).await;
+            block(300).await;
+            assert!(!timeout.is_finished(), "{phase}");
         }
     }
 
