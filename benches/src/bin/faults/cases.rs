@@ -7,6 +7,7 @@ mod fifty;
 mod overload;
 mod requests;
 mod scarce;
+mod serf_start;
 mod streams;
 mod together;
 
@@ -149,6 +150,11 @@ pub(crate) fn all() -> Vec<Case> {
             "hundred-key",
             "100 with a key start at once",
             sharing(100, true),
+        ),
+        mass_start(
+            "hundred-30-key",
+            "130 with a key start at once",
+            sharing(130, true),
         ),
         mass_start(
             "two-hundred",

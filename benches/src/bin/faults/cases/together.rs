@@ -1,9 +1,10 @@
 //! Many daemons on one machine that start at once.
 
+use super::serf_start;
 use crate::case_run::{CaseResult, CaseRun};
 use crate::cgroup::Cgroup;
 use crate::findings::{Findings, Limit};
-use crate::member_log::MemberLog;
+use crate::member_log::{MemberLog, wait_for_pairs};
 use astromesh_core::http::{Answer, Client};
 use benches::machine::processor_time;
 use benches::quantile;
@@ -37,7 +38,7 @@ pub(crate) struct Daemons {
 }
 
 /// Starts the daemons at once. Measures when all see each other, how long the first of them takes to answer meanwhile, and what they
-/// cost afterwards.
+/// cost afterwards. If they share all cores, as many agents of serf follow.
 pub(crate) async fn start(run: CaseRun, wanted: Daemons) -> CaseResult {
     let (count, key) = (wanted.count, Key::generate());
     let hosts: Vec<_> = (0..count)
@@ -99,8 +100,12 @@ pub(crate) async fn start(run: CaseRun, wanted: Daemons) -> CaseResult {
             sleep(Duration::from_millis(200)).await;
         }
     };
+    let times = async {
+        let nearly = wait_for_pairs(&mut logs, 99, begun, LIMIT).await;
+        (nearly, wait_for_pairs(&mut logs, 100, begun, LIMIT).await)
+    };
     let (nearly, whole) = tokio::select! {
-        times = wait_until_whole(&mut logs, begun) => times,
+        times = times => times,
         never = checks => never,
     };
     let used = || -> f64 {
@@ -149,25 +154,26 @@ pub(crate) async fn start(run: CaseRun, wanted: Daemons) -> CaseResult {
     for (child, _) in &mut daemons {
         drop(child.kill().await);
     }
+    if wanted.percent.is_none() {
+        compare_with_serf(&mut found, &hosts, wanted.has_key, nearly).await;
+    }
     Ok(found)
 }
 
-/// Returns the seconds until a daemon lists another one as alive in 99 % of all pairs, and in all. They are infinite after [`LIMIT`].
-async fn wait_until_whole(logs: &mut [MemberLog], begun: Instant) -> (f64, f64) {
-    let (pairs, mut nearly) = (logs.len() * (logs.len() - 1), f64::INFINITY);
-    while begun.elapsed() < LIMIT {
-        logs.iter_mut().for_each(MemberLog::update);
-        let alive: usize = logs.iter().map(|log| log.alive.len()).sum();
-        let seconds = begun.elapsed().as_secs_f64();
-        if 100 * alive >= 99 * pairs {
-            nearly = nearly.min(seconds);
+/// Adds the time of serf, which starts after the daemons have ended. Those have needed `seconds`.
+async fn compare_with_serf(found: &mut Findings, hosts: &[String], has_key: bool, seconds: f64) {
+    match serf_start::measure(hosts, has_key, LIMIT).await {
+        Ok(serf) => {
+            found.say("serf: 99 % of the pairs after", " s", serf);
+            found.aim(
+                "time beside serf",
+                " times",
+                seconds / serf,
+                Limit::AtMost(2.0),
+            );
         }
-        if alive == pairs {
-            return (nearly, seconds);
-        }
-        sleep(Duration::from_millis(100)).await;
+        Err(why) => found.remark(why.to_string()),
     }
-    (nearly, f64::INFINITY)
 }
 
 async fn get(client: &Client, url: &Url, path: &str) -> Option<Answer> {
