@@ -18,3 +18,4 @@ pub mod runs;
 mod schema;
 pub mod streams;
 pub mod text;
+pub mod ticker;

@@ -3,10 +3,12 @@
 use astromesh_core::config::settings::{
     STOP_REQUEST, ServiceRecord, Settings, node_folder_name, service_folder,
 };
+use astromesh_core::ticker::Ticker;
 use std::convert::Infallible;
 use std::fs;
 use std::future::pending;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::spawn_blocking;
@@ -17,10 +19,11 @@ const LOG: &str = "astromeshd";
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sends to `stop` when the command asks this node to shut down.
+/// Sends to `stop` when the command asks this node to shut down. `ticker` is set once the node has started.
 pub(crate) async fn forward_stop_request(
     settings: &Settings,
     stop: &UnboundedSender<&'static str>,
+    ticker: &OnceLock<Ticker>,
 ) -> Infallible {
     let Some(folder) = own_folder(settings) else {
         return pending().await;
@@ -31,7 +34,10 @@ pub(crate) async fn forward_stop_request(
     // An interrupted command may have left one.
     drop(fs::remove_file(&request));
     loop {
-        sleep(INTERVAL).await;
+        match ticker.get() {
+            Some(ticker) => ticker.tick(INTERVAL).await,
+            None => sleep(INTERVAL).await,
+        }
         let request = request.clone();
         // It may be on a slow network drive.
         if let Ok(Ok(())) = spawn_blocking(move || fs::remove_file(request)).await {

@@ -18,7 +18,7 @@ use std::convert::Infallible;
 #[cfg(feature = "ctl")]
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Once;
+use std::sync::{Once, OnceLock};
 use system::Signals;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -143,7 +143,9 @@ async fn supervise(
             log::warn!("{warning}");
         }
         handover::warn_if_moved(&settings);
+        let ticker = OnceLock::new();
         let on_start = async |daemon: &Daemon| {
+            ticker.get_or_init(|| daemon.ticker());
             report::log_start(daemon, &settings);
             system::tell_ready(&format!("listens on {}", daemon.address()));
             watchdog.call_once(system::keep_telling_alive);
@@ -161,7 +163,7 @@ async fn supervise(
         let shutdown = tokio::select! {
             biased;
             never = forward_signals(&mut signals, &stop, reload) => match never {},
-            never = handover::forward_stop_request(&settings, &stop) => match never {},
+            never = handover::forward_stop_request(&settings, &stop, &ticker) => match never {},
             shutdown = supervisor.run(settings.clone(), on_start) => shutdown,
         };
         match shutdown.map_err(ExitError::supervisor)? {

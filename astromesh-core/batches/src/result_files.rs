@@ -12,7 +12,6 @@ use maia::store::if_exists;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// How often the node looks for files to erase.
 const ERASE_INTERVAL: Duration = Duration::from_secs(5);
@@ -148,7 +147,7 @@ impl Batches {
                     self.report("erase deleted texts", &error);
                 }
             }
-            sleep(ERASE_INTERVAL).await;
+            self.context.node.ticker.tick(ERASE_INTERVAL).await;
         }
     }
 

@@ -12,7 +12,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,7 @@ impl Copies {
         };
         let mut remembered = LoadedModels::default();
         loop {
-            sleep(INTERVAL).await;
+            self.context.node.ticker.tick(INTERVAL).await;
             let view = mesh.view();
             let others = self.router.inventory.others();
             let mut present = BTreeMap::new();

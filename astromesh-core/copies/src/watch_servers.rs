@@ -4,7 +4,6 @@ use crate::Copies;
 use astromesh_core::model_api::model_servers::is_temporary;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -38,7 +37,7 @@ impl Copies {
             let models = servers.flat_map(|server| &server.models);
             let names = models.map(|model| model.id.as_str());
             self.history.add(names);
-            sleep(INTERVAL).await;
+            self.context.node.ticker.tick(INTERVAL).await;
         }
     }
 }

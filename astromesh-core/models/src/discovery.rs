@@ -18,7 +18,7 @@ use maia::Label;
 use maia::wire::NODE_ID_HEADER;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// How often closed ports are tried.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -80,7 +80,7 @@ impl Models {
                 self.found.send_replace(Some(found.collect()));
                 self.router.inventory.notify();
             }
-            sleep(INTERVAL).await;
+            self.context.node.ticker.tick(INTERVAL).await;
         }
     }
 

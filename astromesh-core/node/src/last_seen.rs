@@ -18,7 +18,6 @@ use format::{MeshIdentity, Stored, StoredMember, StoredProvider, end_of_hour, st
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 /// How often the node looks for changes.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +55,7 @@ pub(crate) async fn keep(app: Arc<App>) {
             app.router.inventory.need();
         }
         store(&app).await;
-        sleep(INTERVAL).await;
+        app.context.node.ticker.tick(INTERVAL).await;
     }
 }
 

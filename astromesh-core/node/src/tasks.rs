@@ -10,6 +10,7 @@ use crate::status::{servers, usage};
 use astromesh_core::config::agent::folder::Folder;
 use astromesh_core::config::settings::Service;
 use astromesh_core::model_api::model_servers::usual_places;
+use astromesh_core::ticker::Ticker;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use maia::Handle;
@@ -21,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 /// How often the node checks that the membership protocol still runs on its thread.
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ pub(crate) fn start(app: &Arc<App>, agents_folder: Option<Folder>) -> Tasks {
         Arc::clone(&app.router.load_report).report_load(),
     );
     if let (Some(mesh), Some(settings)) = (&app.mesh, &app.settings.mesh) {
-        tasks.watch_membership(mesh.node.clone());
+        tasks.watch_membership(mesh.node.clone(), mesh.ticker);
         tasks.spawn("former members", Arc::clone(mesh).keep_former_members());
         let tls = app.context.node.tls.clone();
         if let Some(tls) = tls.filter(|_| settings.find_members) {
@@ -122,10 +122,10 @@ impl Tasks {
         self.watch(name, task.map(|result| result.err().map(panic_message)));
     }
 
-    fn watch_membership(&self, protocol: Handle) {
+    fn watch_membership(&self, protocol: Handle, ticker: Ticker) {
         self.watch("membership", async move {
             while !protocol.has_ended() {
-                sleep(MEMBERSHIP_INTERVAL).await;
+                ticker.tick(MEMBERSHIP_INTERVAL).await;
             }
             Some("its thread has ended".to_owned())
         });

@@ -61,6 +61,34 @@ fn a_request_starts_no_quick_timers_on_the_node_that_runs_it() {
     });
 }
 
+/// On the paused clock, work takes no time, so tasks with their own sleeps would not drift apart. A busy machine only merges wake-ups.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_periodic_tasks_of_an_idle_node_share_their_wake_ups() {
+    let address = lab::free_address();
+    let api = format!("host: 127.0.0.1, port: {}", address.port());
+    let spec = lab::spec("idle", &api, "", "", &[]);
+    let program = lab::program(env!("CARGO_BIN_EXE_astromeshd"));
+    let node =
+        lab::DaemonProcess::start(program, "idle", &format!("http://{address}"), &spec).await;
+    // Of the main thread, which runs these tasks.
+    let wake_ups = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+        let (_, rest) = status.split_once("\nvoluntary_ctxt_switches:").unwrap();
+        rest.split_whitespace()
+            .next()
+            .unwrap()
+            .parse::<u32>()
+            .unwrap()
+    };
+    sleep(10 * SECOND).await;
+    let (start, before) = (Instant::now(), wake_ups());
+    sleep(10 * SECOND).await;
+    let each_second = f64::from(wake_ups() - before) / start.elapsed().as_secs_f64();
+    assert!(each_second <= 9.0, "{each_second}");
+}
+
 /// Requests begin at all times of a round, and also just before its end.
 #[tokio::test(start_paused = true)]
 async fn each_round_of_gossip_has_the_current_number_of_requests() {

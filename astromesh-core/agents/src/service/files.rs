@@ -9,7 +9,7 @@ use astromesh_core::config::agent::folder::Folder;
 use maia::{Command, Label};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 /// How soon the checks follow a new registry, and how often expired sessions are removed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,8 @@ impl Agents {
     /// Announces which agents are available whenever that changes, until `registry` is replaced.
     async fn announce_changes(&self, registry: &Arc<AgentRegistry>) {
         while Arc::ptr_eq(registry, &self.hosted.registry()) {
-            let changed = timeout(INTERVAL, self.hosted.availability_changed.notified()).await;
+            let due = self.context.node.ticker.next(INTERVAL);
+            let changed = timeout_at(due, self.hosted.availability_changed.notified()).await;
             if changed.is_ok() {
                 self.announce(self.hosted.registry().names());
             }

@@ -10,6 +10,7 @@ use astromesh_core::config::settings::{Settings, lock_folder, node_folder};
 use astromesh_core::deletion::spare_space;
 use astromesh_core::deletion::tombstones::Tombstones;
 use astromesh_core::text::text_file;
+use astromesh_core::ticker::Ticker;
 use maia::Name;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 /// If all nodes lose power, the turns of this time are lost. It is longer for a file of more than a megabyte: memory cards wear out.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -112,10 +113,11 @@ impl SessionFile {
     }
 
     /// Keeps the file up to date. Runs until it is dropped.
-    pub(crate) async fn keep(self: Arc<Self>) {
+    pub(crate) async fn keep(self: Arc<Self>, ticker: Ticker) {
         loop {
             let written = self.save().await.unwrap_or_default();
-            sleep(Duration::from_secs(written / BYTES_PER_SECOND).max(INTERVAL)).await;
+            let pause = Duration::from_secs(written / BYTES_PER_SECOND);
+            sleep_until(ticker.next(INTERVAL).max(Instant::now() + pause)).await;
         }
     }
 

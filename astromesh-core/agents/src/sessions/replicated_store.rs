@@ -16,6 +16,7 @@ use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::list_hash::ListHash;
 use astromesh_core::random;
+use astromesh_core::ticker::Ticker;
 use futures_util::stream::{self, StreamExt};
 use maia::NodeId;
 use moka::Expiry;
@@ -343,13 +344,13 @@ impl ReplicatedStore {
 
     /// Copies sessions again when members were lost or found. Otherwise the nodes with copies could die one after the other. Runs until it
     /// is dropped.
-    pub(crate) async fn keep_copies(&self) {
+    pub(crate) async fn keep_copies(&self, ticker: Ticker) {
         let Some(copies) = self.copies.get() else {
             return;
         };
         let mut known = BTreeSet::new();
         loop {
-            sleep(CHECK_INTERVAL).await;
+            ticker.tick(CHECK_INTERVAL).await;
             let nodes = copies.nodes();
             if nodes != known {
                 let begin = Instant::now();

@@ -11,6 +11,7 @@
 
 use astromesh_core::config::settings::{MeshSettings, Settings};
 use astromesh_core::http::local_address::is_lost;
+use astromesh_core::ticker::Ticker;
 use maia::tokio::dns;
 use maia::{Command, Handle, Host, Url, is_cable_address, may_be_called};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::UdpSocket;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// How long resolving a seed's name may take.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,10 +118,11 @@ pub(crate) async fn watch(
     seeds: Arc<crate::Seeds>,
     address: SocketAddr,
     node: Handle,
+    ticker: Ticker,
     is_reached: impl Fn() -> bool,
 ) {
     loop {
-        sleep(CHECK_INTERVAL).await;
+        ticker.tick(CHECK_INTERVAL).await;
         let view = node.view();
         let Some(current) = view.me().map(|member| member.url().clone()) else {
             continue;

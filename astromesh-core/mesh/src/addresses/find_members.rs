@@ -24,7 +24,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 /// The address of Multicast DNS.
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 0, 0, 251), 5_353);
@@ -63,7 +63,8 @@ impl Membership {
             {
                 announce(&tls.keys(), &networks, port).await;
             }
-            let heard = timeout(CHECK_INTERVAL, hear(socket.as_ref(), &tls)).await;
+            let due = self.ticker.next(CHECK_INTERVAL);
+            let heard = timeout_at(due, hear(socket.as_ref(), &tls)).await;
             let is_new = heard
                 .is_ok_and(|place| is_elsewhere(place, &networks, port) && self.add_found(place));
             if self.seeds.forget_found() || is_new {

@@ -13,7 +13,7 @@ use maia::{Name, NodeId, Url};
 use serde::Deserialize;
 use std::net::IpAddr;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// How long a seed may take to send its state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -64,7 +64,7 @@ impl Membership {
     /// Asks the seeds for their addresses while no other node has called this one, for as long as it is polled.
     pub(crate) async fn check_seed_addresses(&self) {
         loop {
-            sleep(self.config.gossip_interval).await;
+            self.ticker.tick(self.config.gossip_interval).await;
             let problem = self.find_seed_with_own_address().await;
             let mut known = self.seed_with_own_address.lock();
             if let (None, Some(problem)) = (&*known, &problem) {

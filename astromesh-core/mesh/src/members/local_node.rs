@@ -6,6 +6,7 @@ use astromesh_core::config::settings::{MeshKey, Settings, node_folder};
 use astromesh_core::http::response::header_text;
 use astromesh_core::identity::client_name::{DockerHost, MachineClients};
 use astromesh_core::random;
+use astromesh_core::ticker::Ticker;
 use astromesh_telemetry::metrics::Metrics;
 use hyper::header::{HeaderName, HeaderValue};
 use maia::selector::LoadTracker;
@@ -37,6 +38,8 @@ pub struct LocalNode {
     pub loads: Arc<LoadTracker>,
     /// What is counted during operation.
     pub metrics: Arc<Metrics>,
+    /// When its periodic tasks run.
+    pub ticker: Ticker,
     /// The id as a header value.
     pub id_value: HeaderValue,
     /// The name as a header value, percent-encoded outside visible ASCII.
@@ -76,6 +79,7 @@ impl LocalNode {
         let id = NodeId::new(&random::uuid().to_string())?;
         Ok(Self {
             id_value: header_text(id.as_str()),
+            ticker: Ticker::new(&id),
             id,
             name: settings.node_name.clone(),
             name_value: header_text(settings.node_name.as_str()),

@@ -31,7 +31,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::deletion";
@@ -330,7 +330,7 @@ pub(crate) async fn follow(app: Arc<App>) {
                 exchange.round().await;
                 exchange.wait().await;
             }
-            None => sleep(INTERVAL).await,
+            None => app.context.node.ticker.tick(INTERVAL).await,
         }
     }
 }

@@ -11,7 +11,7 @@ use maia::{Command, Metadata, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// How often a node looks for members with another hash.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -83,7 +83,8 @@ impl<'a, L: SharedList> Exchange<'a, L> {
 
     /// Waits until the next round is due.
     pub(super) async fn wait(&self) {
-        drop(timeout(INTERVAL, self.mesh.catch_up.wait_until_missed(L::LIST)).await);
+        let due = self.mesh.ticker.next(INTERVAL);
+        drop(timeout_at(due, self.mesh.catch_up.wait_until_missed(L::LIST)).await);
     }
 
     /// Asks the members with another hash, until one has answered.

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::key_change";
@@ -116,7 +116,7 @@ pub(crate) async fn watch(app: Arc<App>) {
     };
     let mut has_warned = false;
     while !app.has_lost_mesh.load(Ordering::Relaxed) {
-        sleep(INTERVAL).await;
+        app.context.node.ticker.tick(INTERVAL).await;
         let Some(found) = tls.found_revoked() else {
             continue;
         };

@@ -15,7 +15,6 @@ use maia::tokio::Tls;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::reload";
@@ -74,7 +73,7 @@ pub(crate) async fn watch(app: Arc<App>, agents: Option<Folder>) {
     let mut files = Files { settings, agents };
     let mut last_error = None;
     loop {
-        sleep(INTERVAL).await;
+        app.context.node.ticker.tick(INTERVAL).await;
         // They may be on a slow network drive.
         let look = spawn_blocking(move || {
             let news = files.look();

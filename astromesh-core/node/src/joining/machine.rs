@@ -9,7 +9,6 @@ use maia::view::{Member, View};
 use std::sync::Arc;
 use std::time::Duration;
 use sysinfo::System;
-use tokio::time::sleep;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
 const LOG: &str = "astromeshd::machine";
@@ -34,7 +33,7 @@ pub(crate) async fn watch(app: Arc<App>) {
         return;
     };
     loop {
-        sleep(INTERVAL).await;
+        app.context.node.ticker.tick(INTERVAL).await;
         mesh.announce_cards();
         remember(&app, mesh, &mesh.view());
     }

@@ -54,7 +54,7 @@ pub(crate) async fn watch(app: Arc<App>) {
     loop {
         publish(&app, obstacle.as_deref());
         let (start, start_of_day) = (Instant::now(), clock::now());
-        sleep(INTERVAL).await;
+        app.context.node.ticker.tick(INTERVAL).await;
         let requests_before = std::mem::replace(&mut requests, app.recent_load.requests());
         let is_used = requests != requests_before
             || app.context.loads.total() > 0

@@ -20,7 +20,7 @@ use maia::{NodeId, Status};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout_at;
 
 /// How often the servers of this node are compared with what the others know.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -217,7 +217,10 @@ pub(crate) async fn publish(app: Arc<App>) {
             report_health(&app, mesh, &servers, &mut events);
         }
         app.router.inventory.publish(servers, mesh);
-        drop(timeout(INTERVAL, app.router.inventory.notified()).await);
+        let tick = app.context.node.ticker.next(INTERVAL);
+        let held_until = app.router.inventory.held_until();
+        let due = held_until.map_or(tick, |until| until.min(tick));
+        drop(timeout_at(due, app.router.inventory.notified()).await);
     }
 }
 
@@ -252,7 +255,7 @@ pub(crate) async fn sample_load(app: Arc<App>) {
         });
         app.recent_load
             .look(loads, own(&app, &app.models.providers_here()));
-        sleep(recent_load::LOOK).await;
+        app.context.node.ticker.tick(recent_load::LOOK).await;
     }
 }
 

@@ -16,7 +16,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 /// How often the file is replaced.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -122,7 +121,8 @@ fn own(app: &App, days: u32) -> NodeUsage {
 pub(crate) async fn keep(app: Arc<App>) {
     loop {
         let has_failed = app.models.usage.write_warning().is_some();
-        sleep(if has_failed { RETRY_INTERVAL } else { INTERVAL }).await;
+        let period = if has_failed { RETRY_INTERVAL } else { INTERVAL };
+        app.context.node.ticker.tick(period).await;
         save(&app).await;
     }
 }

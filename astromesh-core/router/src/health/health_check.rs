@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -50,10 +50,10 @@ impl IdlePause {
         }
     }
 
-    /// Returns whether a request ended the pause.
-    async fn wait(&self) -> bool {
+    /// Returns whether a request ended the pause before `end`.
+    async fn wait(&self, end: Instant) -> bool {
         self.is_on.store(true, Ordering::Relaxed);
-        let has_ended = timeout(PAUSE, self.ended.notified()).await.is_ok();
+        let has_ended = timeout_at(end, self.ended.notified()).await.is_ok();
         self.is_on.store(false, Ordering::Relaxed);
         has_ended
     }
@@ -165,7 +165,8 @@ impl HealthChecks {
                     });
                 }
             }
-            if idle_intervals > IDLE_INTERVALS && self.idle_pause.wait().await {
+            let end = self.context.node.ticker.next(PAUSE);
+            if idle_intervals > IDLE_INTERVALS && self.idle_pause.wait(end).await {
                 idle_intervals = 0;
             }
         }
@@ -234,10 +235,13 @@ mod tests {
     async fn a_pause_ends_with_a_request_or_by_itself() {
         let pause = Arc::new(IdlePause::default());
         pause.end();
-        assert!(!pause.wait().await, "an earlier request does not end it");
+        assert!(
+            !pause.wait(Instant::now() + PAUSE).await,
+            "an earlier request does not end it"
+        );
         let waiting = tokio::spawn({
             let pause = Arc::clone(&pause);
-            async move { pause.wait().await }
+            async move { pause.wait(Instant::now() + PAUSE).await }
         });
         sleep(PAUSE / 4).await;
         let requested = Instant::now();

@@ -5,7 +5,6 @@ use astromesh_mesh::NodeContext;
 use maia::{Command, Load};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// The machine is measured at most this often.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
@@ -40,7 +39,7 @@ impl LoadReport {
                 Ok(load) => mesh.node.tell(Command::Load(load)),
                 Err(error) => log::warn!("the measured load is not valid: {error}"),
             }
-            sleep(interval).await;
+            self.context.node.ticker.tick(interval).await;
         }
     }
 }

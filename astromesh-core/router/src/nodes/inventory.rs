@@ -216,17 +216,22 @@ impl Inventory {
 
     /// Tells other nodes that the servers of this one have changed, if they have. Call this often.
     pub fn publish(&self, servers: NodeServers, mesh: &Membership) {
-        let mut own = self.own.lock();
-        let is_recent = |changed: Instant| changed.elapsed() < MIN_INTERVAL;
-        if own.changed.is_some_and(is_recent) {
+        if self.held_until().is_some() {
             return;
         }
+        let mut own = self.own.lock();
         let servers = servers.without_load();
         if own.needs_number || own.servers != servers {
             own.replace(servers, mesh);
             own.changed = Some(Instant::now());
         }
         own.is_provisional = false;
+    }
+
+    /// Until when [`Inventory::publish`] holds changes back, because it has just published one.
+    pub fn held_until(&self) -> Option<Instant> {
+        let until = self.own.lock().changed? + MIN_INTERVAL;
+        (Instant::now() < until).then_some(until)
     }
 
     /// Notes the list that another node has received. That node keeps it until the number changes, so a failure in it needs a new
