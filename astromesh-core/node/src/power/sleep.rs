@@ -157,20 +157,20 @@ pub(crate) async fn watch(app: Arc<App>) {
     };
     let (mut awake_for, mut updates) = (Duration::ZERO, mesh.updates());
     loop {
-        let (start, start_of_day) = (Instant::now(), clock::now());
-        if mesh.has_announced_sleep() {
-            app.context.node.ticker.tick(CHECK_INTERVAL).await;
-            awake_for += start.elapsed();
-        } else {
+        if !mesh.has_announced_sleep() {
             awake_for = Duration::ZERO;
             // An announcement comes with a new view, so an awake node needs no timer.
             if updates.changed().await.is_err() {
                 return;
             }
+            continue;
         }
+        let (start, start_of_day) = (Instant::now(), clock::now());
+        app.context.node.ticker.tick(CHECK_INTERVAL).await;
         if !mesh.has_announced_sleep() {
             continue;
         }
+        awake_for += start.elapsed();
         if has_slept(start, start_of_day) || awake_for > STILL_AWAKE {
             wake_up(&app, mesh).await;
         }
