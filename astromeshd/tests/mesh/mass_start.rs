@@ -118,6 +118,25 @@ async fn all_lists_arrive_whatever_becomes_of_the_seed() {
     }
 }
 
+/// The oldest member is not suspect yet, and the newcomers have another seed.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn an_oldest_member_that_hangs_does_not_keep_the_lists_of_ten_newcomers_back() {
+    let mut mesh = Mesh::new(Duration::ZERO, "").await;
+    sleep(SECOND).await;
+    mesh.start(1..2).await;
+    sleep(20 * SECOND).await;
+    mesh.first_link.pause(60 * SECOND);
+    let _oldest = mesh.nodes.remove(0);
+    mesh.start(2..12).await;
+    sleep(3 * SECOND).await;
+    let before = calls(&mesh.nodes, "/v1/mesh/servers").await;
+    let list = mesh.nodes[0].get_json("/v1/models").await;
+    assert!(list.to_string().contains(r#""m11""#), "{list}");
+    let asked = calls(&mesh.nodes, "/v1/mesh/servers").await - before;
+    assert_eq!(asked, 0, "it has had the lists");
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn in_a_calm_mesh_each_member_fetches_a_new_list_from_its_owner_at_once() {

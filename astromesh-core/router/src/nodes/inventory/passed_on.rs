@@ -22,8 +22,9 @@ use maia::NodeId;
 use maia::view::{Member, Status};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Fewer lists than these are requested from their owners.
 const MANY: usize = 8;
@@ -36,9 +37,10 @@ const MAX_WANTED: usize = 1_000;
 /// because members that have just started have no other lists yet.
 const FRUITLESS_ROUNDS: usize = 2;
 
-/// In a mass start, a node gives the oldest member up after this number of consecutive rounds without a list. That member has to learn of
-/// the owners and ask them first, and it is busy.
-const FRUITLESS_ROUNDS_AT_OLDEST: usize = 8;
+/// In a mass start, a node gives the oldest member up after this time without a list: so much, or so much for each missing list. That
+/// member may hang, or may not reach the owners. But it has to learn of them and ask them first, and the more there are, the busier it is.
+const WAIT_FOR_OLDEST: Duration = Duration::from_secs(1);
+const WAIT_FOR_EACH_LIST: Duration = Duration::from_millis(50);
 
 /// What a round has brought.
 #[derive(Default)]
@@ -102,7 +104,7 @@ impl NodeQueries {
     /// Asks a few members for all missing lists, in a mass start or while many are missing. Returns when the owners have to be asked for
     /// the rest.
     pub(super) async fn learn_lists(self: &Arc<Self>, mesh: &Membership) {
-        let (mut fruitless, mut fruitless_at_oldest) = (0, 0);
+        let (mut fruitless, mut last_progress) = (0, Instant::now());
         loop {
             let (mut missing, without_number): (Vec<_>, Vec<_>) = self
                 .sources(Need::Routing)
@@ -112,14 +114,16 @@ impl NodeQueries {
             if missing.is_empty() {
                 return;
             }
-            if fruitless_at_oldest < FRUITLESS_ROUNDS_AT_OLDEST
+            let wait = WAIT_FOR_OLDEST.max(WAIT_FOR_EACH_LIST * missing.len() as u32);
+            if last_progress.elapsed() < wait
                 && let Some(oldest) = self.oldest_in_mass_start(mesh)
             {
                 self.request_from(without_number, Need::Routing);
-                if self.ask_members(vec![oldest], missing).await.lists == 0 {
-                    fruitless_at_oldest += 1;
-                } else {
-                    fruitless_at_oldest = 0;
+                let asking = self.ask_members(vec![oldest], missing);
+                match timeout_at(last_progress + wait, asking).await {
+                    Ok(round) if round.lists > 0 => last_progress = Instant::now(),
+                    Ok(_) => {}
+                    Err(_) => continue,
                 }
             } else if missing.len() > MANY && fruitless < FRUITLESS_ROUNDS {
                 self.request_from(without_number, Need::Routing);
