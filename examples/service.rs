@@ -19,6 +19,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         config.mesh = name.parse()?;
     }
     let mesh = Mesh::join(config, me).await?;
+    eprintln!("this instance has the id {}", mesh.me().id());
     tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));
     let routes = Router::new()
         .route("/jobs", post(job))

@@ -9,7 +9,8 @@ use crate::wire::durations::as_seconds;
 use std::fmt;
 use std::time::Duration;
 
-/// An event. `Display` writes one line for a log, and [`View::describe`](crate::View::describe) does so with the names of all members.
+/// An event. `Display` writes one line for a log, with the id and the address of its member, because instances often share a name.
+/// If yours do not, [`View::describe`](crate::View::describe) writes a shorter line, with only the names of all members.
 /// ```
 /// use maia::Event;
 ///
@@ -187,7 +188,7 @@ pub struct MemberEvent {
 }
 
 /// Why the status of a member has changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "wire", derive(serde::Serialize))]
 #[cfg_attr(feature = "wire", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
@@ -305,6 +306,19 @@ impl Event {
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text(ToString::to_string))
+        f.write_str(&self.text(ToString::to_string))?;
+        match self {
+            // Their texts have the address.
+            Self::Joined(MemberEvent { id, .. }) | Self::Updated { id, .. } => {
+                write!(f, " (id {id})")
+            }
+            Self::Replaced { member, .. } => write!(f, " (its id was {})", member.id),
+            Self::Suspected(member)
+            | Self::Recovered(member)
+            | Self::Dead(member)
+            | Self::Left(member)
+            | Self::Forgotten(member) => write!(f, " (id {}, at {})", member.id, member.url),
+            _ => Ok(()),
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use maia::sim::Sim;
 use maia::view::Status::{Alive, Dead};
-use maia::{Command, Event, MemberEvent, Reason};
+use maia::{Command, Event, MemberEvent, NodeId, Reason, Url};
 use std::time::Duration;
 
 const fn secs(seconds: u64) -> Duration {
@@ -43,6 +43,45 @@ fn the_first_node_reports_that_it_leads() {
         _ => None,
     });
     assert_eq!(leader.as_ref(), mesh.id("ana"));
+}
+
+#[test]
+fn the_line_of_an_event_tells_namesakes_apart() {
+    let mut mesh = Sim::new(8, &["ana"]);
+    for name in ["bob", "eve"] {
+        mesh.start_named(name, "worker", &["ana"]);
+    }
+    mesh.run_for(secs(10));
+    let places =
+        ["bob", "eve"].map(|name| (mesh.id(name).expect("it runs").clone(), mesh.url(name)));
+    mesh.pause("bob");
+    mesh.run_for(secs(20));
+    mesh.resume("bob");
+    mesh.leave("eve");
+    mesh.run_for(secs(10));
+    mesh.crash("bob");
+    mesh.run_for(secs(120));
+    let lines = reports(&mesh, "ana").into_iter().map(Event::to_string);
+    let lines: Vec<String> = lines.filter(|line| line.starts_with("worker ")).collect();
+    for words in [
+        "joined",
+        "suspect",
+        "alive again",
+        "left",
+        "dead",
+        "removed",
+    ] {
+        assert!(
+            lines.iter().any(|line| line.contains(words)),
+            "{words}: {lines:#?}"
+        );
+    }
+    for line in lines {
+        let names = |(id, url): &(NodeId, Url)| {
+            line.contains(&format!("id {id}")) && line.contains(url.as_str())
+        };
+        assert!(places.iter().any(names), "{line}");
+    }
 }
 
 #[test]
