@@ -287,6 +287,47 @@ async fn three_voters() -> [Mesh; 3] {
 }
 
 #[tokio::test]
+async fn a_handler_gets_the_term_of_the_task_until_its_member_leaves() {
+    let (said, mut says) = mpsc::unbounded_channel();
+    let first = start("first", None, &said).await;
+    let began = timeout(TIMEOUT, says.recv()).await.expect("it begins");
+    let (_, term, _) = began.expect("it is open");
+    let second = join("second", Some(first.me().url())).await;
+    eventually("they meet", || second.members().len() == 2).await;
+    assert_eq!((first.term(), second.term()), (Some(term), None));
+    assert!(first.is_leader() && !second.is_leader());
+    first.leave().await;
+    assert!(!first.is_leader());
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn two_voters_never_say_that_they_lead() {
+    let voters = three_voters().await;
+    let mut last_term = 0;
+    let mut next_leader = async || {
+        let mut leader = None;
+        eventually("a new term begins", || {
+            let terms = voters.each_ref().map(Mesh::term);
+            let mut leaders = (0..3).filter(|&number| terms[number].is_some());
+            leader = leaders
+                .next()
+                .filter(|&number| terms[number] > Some(last_term));
+            // A lease may end between two readings.
+            let is_stable = terms == voters.each_ref().map(Mesh::term);
+            assert!(!is_stable || leaders.next().is_none(), "{terms:?}");
+            last_term = leader.and_then(|number| terms[number]).unwrap_or(last_term);
+            leader.is_some()
+        })
+        .await;
+        &voters[leader.expect("it leads")]
+    };
+    next_leader().await.node().tell(Command::Drain);
+    next_leader().await.node().shutdown();
+    next_leader().await;
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn the_next_leader_waits_for_the_task_although_it_has_the_votes() {
     let [old, new, _third] = three_voters().await;

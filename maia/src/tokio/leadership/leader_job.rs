@@ -22,6 +22,32 @@ const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
 const HEALTHY_RUN: Duration = Duration::from_secs(60);
 
 impl Mesh {
+    /// Whether this member has a valid lease now, so that [`term`](Self::term) returns a number.
+    pub fn is_leader(&self) -> bool {
+        self.term().is_some()
+    }
+
+    /// The term of this member's [`Lease`](crate::election::Lease), if it has one that is valid now. Use it in a gauge, or in a handler
+    /// that only the leader may run.
+    ///
+    /// With [`Config::expected_nodes`](crate::Config::expected_nodes), no two members get a term at the same moment, under the assumptions
+    /// of [`lead`](Self::lead). The lease can end right after the call, so pass the term to your store.
+    ///
+    /// The task of `lead` gets the same number, and runs only while this returns it. But the lease begins first: the task may still wait
+    /// for that of the last leader, for up to 15 s. A member also has a lease if its task has returned, or if no member calls `lead`.
+    /// ```
+    /// fn report(mesh: &maia::Mesh) -> String {
+    ///     match mesh.term() {
+    ///         Some(term) => format!("leader in term {term}"),
+    ///         None => "follower".to_owned(),
+    ///     }
+    /// }
+    /// ```
+    pub fn term(&self) -> Option<u64> {
+        // The last view of a node that has stopped still has its lease.
+        valid_term(&self.0.node, self.0.clock).filter(|_| !self.0.node.has_ended())
+    }
+
     /// Runs a task on one member of the mesh: on this one for as long as it has the leader's [`Lease`](crate::election::Lease). Then the
     /// task is dropped, and another member starts it. Spawn this future on each member that can run the task; it ends when this one has
     /// left or stopped. While some members have such a future, no other member is elected. A mesh has one leader, so members that call
@@ -59,7 +85,8 @@ impl Mesh {
     /// | its process is frozen or suspended | the same; when it goes on, its task is dropped before it runs | the same | no, unless it is also cut off |
     ///
     /// A task is dropped at an `await`. If the leader leaves, drains or is replaced while it is healthy,
-    /// the next one waits up to 15 s for that, so a step that blocks its thread can finish first.
+    /// the next one waits up to 15 s for that, so a step that blocks its thread can finish first. Run such a step with
+    /// `block_in_place`: work that the task spawns, also with `spawn_blocking`, outlives the term.
     ///
     /// # What is guaranteed
     ///
@@ -129,6 +156,13 @@ impl Mesh {
     }
 }
 
+/// The term of the node's lease, if that is valid now.
+fn valid_term(node: &Handle, clock: SystemClock) -> Option<u64> {
+    let lease = node.view().lease()?;
+    let is_valid = lease.is_valid_at(clock.now(), clock.wall());
+    is_valid.then(|| lease.term())
+}
+
 /// Makes the node a member that can run the task, until this is dropped.
 struct Offer(Handle);
 
@@ -173,11 +207,8 @@ struct Leadership {
 }
 
 impl Leadership {
-    /// The term of the lease, if it is valid now.
     fn term(&self) -> Option<u64> {
-        let lease = self.node.view().lease()?;
-        let is_valid = lease.is_valid_at(self.clock.now(), self.clock.wall());
-        is_valid.then(|| lease.term())
+        valid_term(&self.node, self.clock)
     }
 
     /// Waits until the node may start the task, and returns its term; `None` if the node has left or
