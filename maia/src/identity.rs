@@ -12,7 +12,7 @@ use std::time::Duration;
 /// use maia::{Identity, Metadata};
 ///
 /// let me = Identity {
-///     agents: vec!["invoices".parse()?],
+///     services: vec!["invoices".parse()?],
 ///     metadata: Metadata::new([("zone", "eu-1")])?,
 ///     ..Identity::new("b3c1".parse()?, "billing-7".parse()?, "http://10.0.0.7:8000".parse()?)
 /// };
@@ -212,7 +212,7 @@ impl Load {
 /// | `maia.slots` | `mesh.limit` | `Event::CommandRejected` reports it, and other members treat the instance as one without a limit. |
 /// | `maia.task` | `mesh.lead`, while the task runs | The pair is left out, and after a drain the next leader does not wait for the task. |
 /// | `term` | `mesh.lead` | The pair is left out. Only members of earlier releases depend on it. |
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Metadata(BTreeMap<Box<str>, Box<str>>);
 
 impl Metadata {

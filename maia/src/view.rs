@@ -20,13 +20,13 @@ use std::time::Duration;
 
 /// The members of the mesh, the leader, and the state of this node.
 /// ```
-/// use maia::{Handle, Status};
+/// use maia::{Capability, Handle, Status};
 ///
-/// /// The addresses of all members that run the agent `invoices`.
+/// /// The addresses of all members that offer the service `invoices`.
 /// fn addresses(node: &Handle) -> Vec<String> {
-///     let agent = "invoices".parse().expect("a valid name");
+///     let service = "invoices".parse().expect("a valid name");
 ///     let view = node.view();
-///     let members = view.with_agent(&agent).filter(|member| member.status == Status::Alive);
+///     let members = view.with(Capability::Service(&service)).filter(|member| member.status == Status::Alive);
 ///     members.map(|member| member.url().to_string()).collect()
 /// }
 /// ```

@@ -38,6 +38,9 @@ impl Events {
     ///
     /// A reader that is more than 1,024 events behind loses the oldest ones without notice. That is enough for a log. To keep a
     /// copy of the member list, use [`Events::recv`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel-safe: if another branch of `select!` completes first, no event is lost.
     pub async fn next(&mut self) -> Option<Event> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
@@ -65,6 +68,9 @@ impl Events {
     ///     }
     /// }
     /// ```
+    ///
+    /// # Cancel safety
+    /// This method is cancel-safe: if another branch of `select!` completes first, no event is lost.
     pub async fn recv(&mut self) -> Option<Result<Event, Lagged>> {
         poll_fn(|context| self.poll_recv(context)).await
     }

@@ -43,6 +43,9 @@ impl Mesh {
 
 impl Views {
     /// The newest view, as soon as there is one that this reader has not had. `None` when the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel-safe: if another branch of `select!` completes first, the next call still gets the view.
     pub async fn next(&mut self) -> Option<Arc<View>> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }

@@ -23,7 +23,7 @@ use std::time::Duration;
 /// let request = http::Request::get("/cart").extension(AffinityKey::new("customer-7")).body(String::new())?;
 /// # Ok::<(), http::Error>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AffinityKey(Arc<str>);
 
 /// An extension of a request that says that it may run twice. [`Client::idempotent`](super::Client::idempotent) says that of all requests.
