@@ -3,8 +3,11 @@
 mod builder;
 mod driver;
 mod events;
+mod keepalive;
 mod member_lists;
+pub(crate) mod pausable;
 mod proto;
+mod recipes;
 mod serde_forms;
 mod service;
 mod shutdown;

@@ -1,5 +1,6 @@
 //! The guide's example of a service that keeps state by key.
 
+use crate::embedding::pausable::Pausable;
 use crate::load_balancing::client::servers::member;
 use maia::Command;
 use std::sync::{Arc, Mutex};
@@ -65,4 +66,34 @@ async fn keys_are_sent_again_after_a_join_a_restart_and_a_drain() {
     }
     bob.node().tell(Command::Drain);
     eventually("ana has all keys", || are_filled(&[&ana])).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_keys_of_a_member_move_while_it_pauses_and_when_it_crashes_or_leaves() {
+    let (ana, listener) = member("ana", None, None).await;
+    tokio::spawn(ana.serve(listener));
+    let filled = Arc::new(Mutex::new(String::new()));
+    let last = Arc::clone(&filled);
+    tokio::spawn(follow(ana.clone(), move |ring| {
+        let ids: Vec<_> = ring.iter().map(|it| it.id().as_str()).collect();
+        *last.lock().expect("no panic") = ids.join(" ");
+        async { true }
+    }));
+    let ring_is =
+        async |ids: &str| eventually(ids, || *filled.lock().expect("no panic") == ids).await;
+    let start = async |name| {
+        let (mesh, listener) = member(name, Some(&ana), None).await;
+        Pausable::serve(mesh, listener)
+    };
+    let (bob, eve) = (start("bob").await, start("eve").await);
+    ring_is("ana bob eve").await;
+    let pause = bob.pause().await;
+    ring_is("ana eve").await;
+    drop(pause);
+    ring_is("ana bob eve").await;
+    drop(bob);
+    ring_is("ana eve").await;
+    eve.mesh.leave().await;
+    ring_is("ana").await;
 }

@@ -47,6 +47,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 #[cfg(feature = "tls")]
 const TLS_IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 
+/// The time between two TCP keepalives on a connection of a program. A machine that has rebooted resets a connection only when a packet
+/// arrives on it, and its member never dies if it is back in time with the same id.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The most that Linux allows, which lasts half an hour. Failure detection decides about a machine that is silent.
+const KEEPALIVE_RETRIES: u32 = 127;
+
 #[cfg(feature = "tls")]
 type NodeConnector = tls::Connector<HttpConnector<NodeResolver>>;
 #[cfg(not(feature = "tls"))]
@@ -151,20 +158,20 @@ impl HttpTransport {
     }
 
     fn new_client(&self, resolver: NodeResolver) -> NodeClient {
-        client(self.connector(resolver), self.idle_timeout())
+        let tcp = connector(resolver, self.exchange_timeout);
+        client(self.secured(tcp), self.idle_timeout())
     }
 
     #[cfg(feature = "tls")]
-    fn connector(&self, resolver: NodeResolver) -> NodeConnector {
-        NodeConnector {
-            tcp: connector(resolver, self.exchange_timeout),
-            tls: self.tls.clone(),
-        }
+    fn secured(&self, tcp: HttpConnector<NodeResolver>) -> NodeConnector {
+        let tls = self.tls.clone();
+        NodeConnector { tcp, tls }
     }
 
     #[cfg(not(feature = "tls"))]
-    fn connector(&self, resolver: NodeResolver) -> NodeConnector {
-        connector(resolver, self.exchange_timeout)
+    #[expect(clippy::unused_self, reason = "with TLS, it has the keys")]
+    fn secured(&self, tcp: HttpConnector<NodeResolver>) -> NodeConnector {
+        tcp
     }
 
     /// How long a client may keep an idle connection of this transport.
@@ -182,8 +189,11 @@ impl HttpTransport {
         to: &Url,
     ) -> Result<impl Read + Write + Send + Unpin + use<>, BoxError> {
         self.client_for(to).ok_or(FORBIDDEN)?;
-        let mut connector = self.connector(self.resolver_for(to));
-        let stream = connector.call(to.as_str().parse()?).await?;
+        let mut tcp = connector(self.resolver_for(to), self.exchange_timeout);
+        tcp.set_keepalive(Some(KEEPALIVE_INTERVAL));
+        tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+        tcp.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
+        let stream = self.secured(tcp).call(to.as_str().parse()?).await?;
         Ok(stream)
     }
 
