@@ -4,12 +4,12 @@
 
 pub(crate) mod claims;
 
-use crate::address::Url;
-use crate::event::{Event, Reason};
-use crate::id::NodeId;
-use crate::message::Status;
 use crate::node::Node;
-use crate::record::Record;
+use crate::values::address::Url;
+use crate::values::event::{Event, Reason};
+use crate::values::id::NodeId;
+use crate::values::message::Status;
+use crate::values::record::Record;
 
 impl Node {
     /// Whether the owner of `record` may have its address. If another member has it, that member is replaced at once

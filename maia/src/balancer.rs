@@ -1,12 +1,13 @@
 //! A load balancer over any source of members.
 
 use crate::choice::{CandidateSource, Choices};
-use crate::driver::{Clock, Handle, ReadClock};
+use crate::driver::Handle;
 use crate::membership::source::Membership;
-use crate::rng::Rng;
 use crate::selector::{BoundedAffinity, RoutingTable, Selector};
-use crate::time::Instant;
-use crate::view::{Capability, View};
+use crate::values::clock::{Clock, ReadClock};
+use crate::values::rng::Rng;
+use crate::values::time::Instant;
+use crate::values::view::{Capability, View};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -4,12 +4,12 @@
 //! nowhere for a machine that has only the cable. So a node calls a member where it met it on a cable. If requests fail there, it calls
 //! the member at its advertised address, and changes between the two until the member answers.
 
-use crate::address::{Host, Url, is_cable_address};
-use crate::id::NodeId;
 use crate::membership::member::Verification;
-use crate::message::Caller;
 use crate::node::Node;
-use crate::record::Record;
+use crate::values::address::{Host, Url, is_cable_address};
+use crate::values::id::NodeId;
+use crate::values::message::Caller;
+use crate::values::record::Record;
 
 impl Node {
     /// Whether a peer may name `url` although it is link-local. The transport checks that there is a cable, and calls only members

@@ -5,16 +5,16 @@
 //! program has forgotten. They are in its metadata, which nodes of all releases relay. An address at which a member is present is never
 //! forgotten, so a wrong entry can only keep others from looking for a node that is gone.
 
-use crate::address::Url;
-use crate::error::Invalid;
-use crate::event::{Event, Reason};
-use crate::id::NodeId;
-use crate::identity::Metadata;
 use crate::membership::member::MemberState;
-use crate::message::Status;
 use crate::node::Node;
-use crate::record::url_hash;
-use crate::view::{Member, View};
+use crate::values::address::Url;
+use crate::values::error::Invalid;
+use crate::values::event::{Event, Reason};
+use crate::values::id::NodeId;
+use crate::values::identity::Metadata;
+use crate::values::message::Status;
+use crate::values::record::url_hash;
+use crate::values::view::{Member, View};
 use std::collections::BTreeSet;
 
 /// The metadata key of the hashes of these addresses, the latest last.
@@ -24,7 +24,7 @@ const METADATA: &str = "forgotten";
 const MAX_PUBLISHED: usize = 16;
 
 impl Node {
-    /// Carries out [`Command::Forget`](crate::identity::Command::Forget). True if the record of this node has changed.
+    /// Carries out [`Command::Forget`](crate::values::identity::Command::Forget). True if the record of this node has changed.
     pub(crate) fn forget(&mut self, id: &NodeId) -> Result<bool, Invalid> {
         let url = match (self.status(id), self.tombstones.url_of(id).cloned()) {
             (Some(Status::Dead), _) => {

@@ -7,16 +7,18 @@ pub(crate) mod announcement_queue;
 pub(crate) mod announcements;
 pub(crate) mod sync;
 
-use crate::address::Url;
-use crate::id::NodeId;
 use crate::membership::MembershipTable;
 use crate::membership::member::MemberState;
-use crate::message::{Caller, MemberList, MemberUpdate, MeshRejection, MeshRequest, Reply, Status};
 use crate::node::Node;
 use crate::node::pending::Purpose;
-use crate::record::Record;
-use crate::rng::Rng;
-use crate::time::Instant;
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::message::{
+    Caller, MemberList, MemberUpdate, MeshRejection, MeshRequest, Reply, Status,
+};
+use crate::values::record::Record;
+use crate::values::rng::Rng;
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// Up to `count` random members that are part of the mesh and for which `is_suitable` is true, with their addresses.

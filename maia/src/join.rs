@@ -5,22 +5,23 @@
 //! node itself answers is contacted again only if it is not the node's own address.
 
 pub(crate) mod extra_gossip;
-pub(crate) mod failure;
 pub(crate) mod former;
 mod mass_start;
 pub(crate) mod progress;
 mod recall;
 
-use crate::address::Url;
-use crate::event::Event;
 use crate::gossip;
-use crate::id::NodeId;
 use crate::membership::member::MemberState;
-use crate::message::{Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, RequestError};
 use crate::node::Node;
 use crate::node::pending::Purpose;
-use crate::time::Instant;
-use failure::{FailedAttempt, SeedFailure};
+use crate::values::address::Url;
+use crate::values::event::Event;
+use crate::values::id::NodeId;
+use crate::values::message::{
+    Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, RequestError,
+};
+use crate::values::seed_failure::{FailedAttempt, SeedFailure};
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// Members that a new node introduces itself to, except in a mass start, and how many at a time.

@@ -10,8 +10,8 @@ mod token;
 pub use machine::MachineId;
 pub use token::{ClientToken, Scope, TokenError};
 
-use crate::error::Invalid;
-use crate::identity::Metadata;
+use crate::values::error::Invalid;
+use crate::values::identity::Metadata;
 use data_encoding::BASE32_NOPAD_NOCASE as BASE32;
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::{digest, hkdf, pbkdf2};

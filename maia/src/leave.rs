@@ -3,18 +3,18 @@
 //! A node that leaves writes this into its record and sends the record to some members. The others learn it by gossip.
 //! The request to leave is answered when those members have answered. A node that rejoins begins a new incarnation.
 
-use crate::address::Url;
-use crate::election::quorum_problem::QuorumCheck;
-use crate::event::Reason;
+use crate::election::quorum_check::QuorumCheck;
 use crate::gossip;
 use crate::gossip::announcements::NOTIFIED_AT_ONCE;
-use crate::id::NodeId;
 use crate::join::former::{FormerMember, MAX_FORMER};
 use crate::membership::member::MemberState;
-use crate::message::{MeshRequest, Reply, Status};
 use crate::node::pending::{PendingRequest, Purpose};
 use crate::node::{Node, Output, RequestId};
-use crate::record::url_hash;
+use crate::values::address::Url;
+use crate::values::event::Reason;
+use crate::values::id::NodeId;
+use crate::values::message::{MeshRequest, Reply, Status};
+use crate::values::record::url_hash;
 
 impl Node {
     pub(crate) fn leave(&mut self, call: RequestId) {

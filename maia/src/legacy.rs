@@ -6,16 +6,14 @@
 //! It also compares heartbeats with its own clock, and adopts the status and the leader that other nodes report. So its
 //! answer verifies only itself, and the status that it reports for others is ignored.
 
-pub(crate) mod texts;
-
-use crate::address::Url;
 use crate::gossip;
 use crate::gossip::next_after;
-use crate::id::NodeId;
 use crate::membership::member::Verification;
-use crate::message::{LeaveTarget, MemberUpdate, MeshRequest};
 use crate::node::Node;
 use crate::node::pending::{PendingRequest, Purpose};
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::message::{LeaveTarget, MemberUpdate, MeshRequest};
 use std::net::IpAddr;
 
 impl Node {

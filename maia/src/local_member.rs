@@ -5,16 +5,16 @@
 //! time of day, which 0.40 nodes need. If the two differ by more than [`MAX_DRIFT`], the wall clock was set or the
 //! machine was suspended, and a new incarnation begins.
 
-use crate::config::Config;
-use crate::election::candidacy::{self, Candidacy};
-use crate::error::Invalid;
-use crate::id::NodeId;
-use crate::identity::{Identity, Load, Metadata};
-use crate::message::{LoadReport, Status};
-use crate::process_id::ProcessId;
-use crate::record::{Extension, HeartbeatSchedule, NodeInfo, Record, Timestamp};
-use crate::rng::Rng;
-use crate::time::{Instant, UnixTime};
+use crate::values::candidacy::{self, Candidacy};
+use crate::values::config::Config;
+use crate::values::error::Invalid;
+use crate::values::id::NodeId;
+use crate::values::identity::{Identity, Load, Metadata};
+use crate::values::message::{LoadReport, Status};
+use crate::values::process_id::ProcessId;
+use crate::values::record::{Extension, HeartbeatSchedule, NodeInfo, Record, Timestamp};
+use crate::values::rng::Rng;
+use crate::values::time::{Instant, UnixTime};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;

@@ -69,15 +69,15 @@ pub use crate::node::RequestId;
 pub use builder::NodeBuilder;
 pub use io::{IncomingRequest, Input, OutgoingResponse, Output};
 
-use crate::config::Config;
 use crate::election::Election;
-use crate::error::BuildError;
-use crate::identity::{Identity, Metadata};
-use crate::message::{Caller, LeaveTarget, MeshRejection, MeshRequest, Reply, Sender};
 use crate::node;
-use crate::rng::Rng;
-use crate::time::{Instant, UnixTime};
-use crate::view::View;
+use crate::values::config::Config;
+use crate::values::error::BuildError;
+use crate::values::identity::{Identity, Metadata};
+use crate::values::message::{Caller, LeaveTarget, MeshRejection, MeshRequest, Reply, Sender};
+use crate::values::rng::Rng;
+use crate::values::time::{Instant, UnixTime};
+use crate::values::view::View;
 use exchange::{Request, Response};
 use std::sync::Arc;
 

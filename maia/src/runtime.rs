@@ -3,7 +3,8 @@
 //! On tokio, use `Mesh`, which runs a [`Driver`] and gives you its [`Handle`]. [`Request`] and
 //! [`Response`] are the messages between nodes, and not those of your service.
 
-pub use crate::driver::{Clock, Driver, DriverBuilder, Handle, Transport};
+pub use crate::driver::{Driver, DriverBuilder, Handle, Transport};
 pub use crate::proto::exchange::{Request, Response};
-pub use crate::rng::Rng;
-pub use crate::time::{Instant, UnixTime};
+pub use crate::values::clock::Clock;
+pub use crate::values::rng::Rng;
+pub use crate::values::time::{Instant, UnixTime};

@@ -23,7 +23,7 @@ use crate::jobs::{
     Admission, End, Freshness, Input, Jobs, KeeperId, ListId, Message, Output, Refusal, RunId,
     Storage,
 };
-use crate::time::{Instant, UnixTime};
+use crate::values::time::{Instant, UnixTime};
 use absences::Absences;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -7,16 +7,14 @@
 #[doc(hidden)]
 pub mod codec;
 mod digest;
-pub(crate) mod durations;
-pub(crate) mod fields;
 mod values;
 
-use crate::address::Url;
 use crate::driver::Handle;
-use crate::id::{MeshNames, NodeId};
-use crate::message::{Caller, Sender};
 use crate::proto::exchange::{Request, Response};
 use crate::proto::{IncomingRequest, OutgoingResponse};
+use crate::values::address::Url;
+use crate::values::id::{MeshNames, NodeId};
+use crate::values::message::{Caller, Sender};
 use http::header::{HeaderMap, HeaderValue};
 use std::net::IpAddr;
 

@@ -1,8 +1,8 @@
 //! The addresses that more than one id claims.
 
-use crate::address::Url;
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

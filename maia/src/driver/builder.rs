@@ -1,16 +1,16 @@
 //! The rules of a driver, before it is created.
 
 use super::{Clock, Driver, Handle, Transport};
-use crate::config::Config;
 use crate::election::Election;
-use crate::error::BuildError;
 use crate::failure_detector::FailureDetector;
-use crate::identity::Identity;
 use crate::join::former::FormerMember;
 use crate::merge::policy::MergePolicy;
 use crate::proto::{Node, NodeBuilder};
-use crate::rng::Rng;
 use crate::selector::{BoundedAffinity, Selector};
+use crate::values::config::Config;
+use crate::values::error::BuildError;
+use crate::values::identity::Identity;
+use crate::values::rng::Rng;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;

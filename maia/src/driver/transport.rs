@@ -1,7 +1,7 @@
 //! The transport of a node.
 
-use crate::address::Url;
 use crate::proto::exchange::{Request, Response};
+use crate::values::address::Url;
 use std::io;
 
 /// Sends requests to other nodes. An async closure with the parameters of [`Transport::send`] is a transport, too.
@@ -24,7 +24,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends `request` to the node at `to`, and returns its response.
     ///
     /// The node drops the future when the request times out. Do not call an address that
-    /// [`may_be_called`](crate::address::may_be_called) forbids, even if a host name resolves to it.
+    /// [`may_be_called`](crate::values::address::may_be_called) forbids, even if a host name resolves to it.
     ///
     /// # Errors
     /// `ConnectionRefused` means that no program listens at the address, `InvalidData` that the response is not that of

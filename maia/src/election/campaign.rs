@@ -1,8 +1,8 @@
 //! The votes that this node has collected, and the lease that they give it.
 
-use super::lease::Lease;
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::lease::Lease;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 
 use super::LeaderCandidate;
 use super::leadership::Mode;
-use crate::id::NodeId;
 use crate::node::Node;
-use crate::record::Record;
+use crate::values::id::NodeId;
+use crate::values::record::Record;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;

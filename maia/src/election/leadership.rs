@@ -1,10 +1,10 @@
 //! Who leads, as this node sees it.
 
 use super::{Election, LeaderCandidate};
-use crate::id::NodeId;
-use crate::record::Record;
-use crate::time::Instant;
-use crate::view::Member;
+use crate::values::id::NodeId;
+use crate::values::record::Record;
+use crate::values::time::Instant;
+use crate::values::view::Member;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! Compares `expected_nodes` with the mesh, and reports where they disagree.
 
-use super::candidacy::majority;
-use super::quorum_problem::QuorumProblem;
-use crate::event::Event;
 use crate::membership::member::MemberState;
-use crate::message::Status;
 use crate::node::Node;
+use crate::values::candidacy::majority;
+use crate::values::event::Event;
+use crate::values::message::Status;
+use crate::values::quorum_problem::QuorumProblem;
 use std::mem::discriminant;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! An election rule that keeps a healthy leader.
 
 use super::{Bully, Election, LeaderCandidate};
-use crate::id::NodeId;
+use crate::values::id::NodeId;
 use std::time::Duration;
 
 /// Keeps the leader until it dies, leaves or drains. The member with the greatest id then takes over.

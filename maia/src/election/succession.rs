@@ -13,13 +13,13 @@
 //! None of this is needed for the safety of leases, which rests on `voter.rs` and `voting.rs` alone.
 
 use super::succession_state::{Answer, Polling, Succession};
-use crate::id::NodeId;
 use crate::membership::member::MemberState;
-use crate::message::{MeshRequest, Reply, Status};
 use crate::node::Node;
 use crate::node::pending::Purpose;
-use crate::process_id::ProcessId;
-use crate::record::Record;
+use crate::values::id::NodeId;
+use crate::values::message::{MeshRequest, Reply, Status};
+use crate::values::process_id::ProcessId;
+use crate::values::record::Record;
 use std::sync::Arc;
 use std::time::Duration;
 

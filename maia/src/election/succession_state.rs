@@ -1,7 +1,7 @@
 //! What a node remembers of the [succession](super::succession).
 
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of the succession, as this node sees it.

@@ -3,9 +3,9 @@
 //! A term is the time of day in milliseconds, so that it also rises after a restart of all members. If a member has seen a
 //! greater term, the next term is greater than that one.
 
-use crate::process_id::ProcessId;
-use crate::record::{Record, id_hash};
-use crate::time::UnixTime;
+use crate::values::process_id::ProcessId;
+use crate::values::record::{Record, id_hash};
+use crate::values::time::UnixTime;
 
 /// The metadata key under which leaders publish their term for members of releases that do not vote.
 pub(crate) const METADATA: &str = "term";

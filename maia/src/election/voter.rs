@@ -1,10 +1,10 @@
 //! The vote of this node, which at most one candidate has at a time.
 
-use crate::config::MAX_VOTE_DURATION;
-use crate::id::NodeId;
-use crate::process_id::ProcessId;
-use crate::record::{Record, Timestamp};
-use crate::time::Instant;
+use crate::values::config::MAX_VOTE_DURATION;
+use crate::values::id::NodeId;
+use crate::values::process_id::ProcessId;
+use crate::values::record::{Record, Timestamp};
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// The candidate that has the vote of this node.

@@ -10,22 +10,24 @@
 //! who is asked. (Gray and Cheriton, “Leases”, 1989.) If all members have `expected_nodes`, `succession.rs` decides who asks.
 
 use super::campaign::Ballot;
-use super::candidacy::{self, Candidacy};
 use super::leadership::Mode;
-use super::lease::Lease;
 use super::succession_state::Succession;
-use crate::address::Url;
-use crate::config::{MAX_VOTE_DURATION, MIN_LEASE_DURATION};
-use crate::error::Invalid;
 use crate::gossip::next_after;
-use crate::id::NodeId;
 use crate::membership::member::MemberState;
-use crate::message::{Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, Status, Vote};
 use crate::node::Node;
 use crate::node::pending::Purpose;
-use crate::process_id::ProcessId;
-use crate::record::Record;
-use crate::time::{Instant, UnixTime};
+use crate::values::address::Url;
+use crate::values::candidacy::{self, Candidacy};
+use crate::values::config::{MAX_VOTE_DURATION, MIN_LEASE_DURATION};
+use crate::values::error::Invalid;
+use crate::values::id::NodeId;
+use crate::values::lease::Lease;
+use crate::values::message::{
+    Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, Status, Vote,
+};
+use crate::values::process_id::ProcessId;
+use crate::values::record::Record;
+use crate::values::time::{Instant, UnixTime};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;

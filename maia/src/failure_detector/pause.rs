@@ -6,11 +6,11 @@
 
 use super::policy::probe_timeout;
 use super::{LATE, StatusCheck};
-use crate::id::NodeId;
 use crate::membership::member::{MemberState, ProbeState};
-use crate::message::Status;
 use crate::node::{Node, Output};
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::message::Status;
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// How often the probes of a silent member begin again. A node that is always late must still find dead members.

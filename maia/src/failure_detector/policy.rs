@@ -1,12 +1,12 @@
 //! The replaceable part of failure detection: how long each member may be silent.
 
-use crate::config::Config;
-use crate::id::NodeId;
-use crate::identity::Metadata;
 use crate::membership::intervals::HeartbeatIntervals;
-use crate::record::Record;
-use crate::time::Instant;
-use crate::view::Member;
+use crate::values::config::Config;
+use crate::values::id::NodeId;
+use crate::values::identity::Metadata;
+use crate::values::record::Record;
+use crate::values::time::Instant;
+use crate::values::view::Member;
 use std::fmt::Debug;
 use std::time::Duration;
 

@@ -4,16 +4,16 @@
 //! two ids claim before one replaces the other. At most one probe at a time goes to an address; its answer serves all
 //! these purposes.
 
-use crate::address::Url;
 use crate::failure_detector::policy::probe_timeout;
 use crate::failure_detector::probe_queue::IndirectProbe;
 use crate::gossip;
-use crate::id::NodeId;
 use crate::membership::member::{MemberState, ProbeState, Verification};
-use crate::message::{Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, Status};
 use crate::node::pending::Purpose;
 use crate::node::{Node, RequestId};
-use crate::time::Instant;
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::message::{Caller, MemberUpdate, MeshRejection, MeshRequest, Reply, Status};
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// Probes that are in flight at a time, those of silent members not counted.

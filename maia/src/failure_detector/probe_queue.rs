@@ -1,8 +1,8 @@
 //! The probes that a node has still to send. Other nodes have asked for some of them.
 
-use crate::id::NodeId;
 use crate::node::io::RequestId;
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::time::Instant;
 use std::collections::VecDeque;
 
 /// Silent members that are probed in one gossip round.

@@ -1,11 +1,11 @@
 //! The status changes of a member. Each has one function, which also reports it.
 
-use crate::event::{Event, Reason};
-use crate::id::NodeId;
 use crate::membership::member::{ProbeState, Verification};
-use crate::message::Status;
 use crate::node::Node;
-use crate::record::Record;
+use crate::values::event::{Event, Reason};
+use crate::values::id::NodeId;
+use crate::values::message::Status;
+use crate::values::record::Record;
 use std::sync::Arc;
 
 impl Node {

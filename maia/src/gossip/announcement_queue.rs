@@ -1,7 +1,7 @@
 //! The announcements that wait for a member or for the rate limit. `announcements.rs` sends them.
 
-use crate::address::Url;
-use crate::time::Instant;
+use crate::values::address::Url;
+use crate::values::time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

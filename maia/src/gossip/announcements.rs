@@ -6,12 +6,12 @@
 //! leadership are exempt from it, because other members must act on them at once.
 
 use super::announcement_queue::AnnouncementQueue;
-use crate::address::Url;
 use crate::gossip;
 use crate::membership::member::{MemberState, Verification};
-use crate::message::MeshRequest;
 use crate::node::Node;
 use crate::node::pending::Purpose;
+use crate::values::address::Url;
+use crate::values::message::MeshRequest;
 
 /// Members that are notified at once when this node changes or leaves.
 pub(crate) const NOTIFIED_AT_ONCE: usize = 64;

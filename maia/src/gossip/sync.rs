@@ -5,17 +5,17 @@
 //! and both have the newest heartbeats. If not, it answers with a list of hashes, and the first node sends a push-pull
 //! request: the records that the other one lacks, and the hashes of those that it lacks itself.
 
-use crate::address::Url;
 use crate::gossip;
 use crate::membership::member::MemberState;
 use crate::merge::{Evidence, MAX_WANTED};
-use crate::message::{
+use crate::node::Node;
+use crate::node::pending::Purpose;
+use crate::values::address::Url;
+use crate::values::message::{
     Caller, Digest, DigestEntry, DigestReply, MemberList, MemberUpdate, MeshRejection, MeshRequest,
     Reply, RequestError, Status,
 };
-use crate::node::Node;
-use crate::node::pending::Purpose;
-use crate::record::id_hash;
+use crate::values::record::id_hash;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The copies to this machine that run or wait.
 
 use super::state::ListId;
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::collections::BTreeSet;
 
 /// The copies to this machine.

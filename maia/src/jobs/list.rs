@@ -3,7 +3,7 @@
 use super::message::Replica;
 use super::results::{ResultId, Results};
 use super::state::{Crash, End, KeeperId, ListState, Refusal, Terms};
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How many changes the log has. A machine that lags further behind gets the whole state.

@@ -1,7 +1,7 @@
 //! The machines that can store batches, as this one sees them.
 
 use super::state::KeeperId;
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The machines on which replicas can be placed.

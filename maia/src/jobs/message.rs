@@ -4,7 +4,7 @@
 
 use super::results::{ResultId, RunId};
 use super::state::{Crash, ListId, ListState, Storage};
-use crate::time::UnixTime;
+use crate::values::time::UnixTime;
 use std::collections::BTreeSet;
 
 /// What one machine tells another.

@@ -13,7 +13,7 @@ use super::list::List;
 use super::machines::{Abilities, Machines};
 use super::state::{End, KeeperId, ListId, Storage, Terms};
 use super::{Jobs, MAX_LISTS};
-use crate::rng::Rng;
+use crate::values::rng::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

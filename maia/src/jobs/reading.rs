@@ -7,7 +7,7 @@ use super::Jobs;
 use super::list::List;
 use super::peer::Remote;
 use super::state::{End, KeeperId, ListId};
-use crate::time::Instant;
+use crate::values::time::Instant;
 
 /// Whether a client may read this machine's replica of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -128,7 +128,7 @@ pub(super) fn next_line(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Rng;
+    use crate::values::rng::Rng;
 
     const LINES: u32 = 30;
 

@@ -2,7 +2,7 @@
 
 use super::list::List;
 use super::state::{KeeperId, ListId};
-use crate::time::UnixTime;
+use crate::values::time::UnixTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Subsets and counts of the open lists. Sets with end dates have the oldest list first.

@@ -1,7 +1,7 @@
 //! What machines store about batches, and tell each other.
 
 use super::results::{Results, RunId};
-use crate::time::UnixTime;
+use crate::values::time::UnixTime;
 use std::collections::BTreeSet;
 
 /// Identifies a list. Choose it at random.

@@ -1,7 +1,7 @@
 //! When the extra gossip of a mass start is due. `mass_start.rs` sends it.
 
-use crate::address::Url;
-use crate::time::Instant;
+use crate::values::address::Url;
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// The time between two extra exchanges.

@@ -1,8 +1,8 @@
 //! The members that a node had before it was restarted, or before it left.
 
-use super::failure::FailedAttempt;
-use crate::address::Url;
-use crate::id::{Name, NodeId};
+use crate::values::address::Url;
+use crate::values::id::{Name, NodeId};
+use crate::values::seed_failure::FailedAttempt;
 
 /// The most former members that a node keeps.
 pub(crate) const MAX_FORMER: usize = 64;

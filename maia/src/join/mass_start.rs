@@ -4,13 +4,13 @@
 //! mesh. So a newcomer calls only a few members. All nodes make up for that with extra gossip, which goes to members that they have
 //! called before, and therefore needs no new connection.
 
-use crate::address::Url;
 use crate::gossip;
-use crate::id::NodeId;
 use crate::membership::member::{MemberState, Verification};
-use crate::message::Status;
 use crate::node::Node;
-use crate::record::Version;
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::message::Status;
+use crate::values::record::Version;
 use std::time::Duration;
 
 /// A mass start has more than so many new members.

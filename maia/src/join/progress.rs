@@ -1,12 +1,12 @@
 //! How far a node has come with joining.
 
-use super::failure::{FailedAttempt, SeedFailure};
 use super::former::FormerMembers;
-use crate::address::Url;
-use crate::config::Config;
-use crate::id::NodeId;
-use crate::time::Instant;
-use crate::view::SeedView;
+use crate::values::address::Url;
+use crate::values::config::Config;
+use crate::values::id::NodeId;
+use crate::values::seed_failure::{FailedAttempt, SeedFailure};
+use crate::values::time::Instant;
+use crate::values::view::SeedView;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

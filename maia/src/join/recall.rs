@@ -6,12 +6,12 @@
 //! start.
 
 use super::former::FormerMember;
-use crate::address::Url;
 use crate::gossip;
-use crate::id::NodeId;
-use crate::message::{Caller, MeshRequest, RequestError};
 use crate::node::Node;
 use crate::node::pending::{PendingRequest, Purpose};
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::message::{Caller, MeshRequest, RequestError};
 
 /// How often in a row a former member must say that it has left. It also says so in the last moment of a shutdown.
 const REFUSALS: u8 = 3;

@@ -1,7 +1,7 @@
 //! The lasting identity of a machine.
 
 use super::{BASE32, Key};
-use crate::error::Invalid;
+use crate::values::error::Invalid;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use std::fmt;
 use std::str::FromStr;

@@ -3,8 +3,8 @@
 #![expect(clippy::disallowed_types, reason = "the caller reads the clock")]
 
 use super::{BASE32, Key, KeyId, Keys};
-use crate::error::Invalid;
-use crate::id::Label;
+use crate::values::error::Invalid;
+use crate::values::id::Label;
 use ring::hmac;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -232,7 +232,7 @@ impl FromStr for Scope {
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let scope = Self::ALL.into_iter().find(|scope| scope.as_str() == text);
         scope.ok_or_else(|| {
-            let found = crate::error::excerpt(text);
+            let found = crate::values::error::excerpt(text);
             Invalid::new(
                 "scope",
                 format!("expected run, models, read, users or manage, found {found}"),

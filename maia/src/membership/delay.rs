@@ -3,8 +3,8 @@
 //! Gossip relays a heartbeat over several nodes, which takes up to some rounds. A member that died would otherwise be
 //! declared dead later by nodes that got its last heartbeat late.
 
-use crate::record::Timestamp;
-use crate::time::Instant;
+use crate::values::record::Timestamp;
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// Rounds after which the fastest arrival is determined anew, so that the estimate follows clocks that drift.

@@ -1,8 +1,8 @@
 //! The membership table as a program reads it, whatever its source is.
 
-use crate::id::NodeId;
-use crate::identity::Identity;
-use crate::view::{Member, View};
+use crate::values::id::NodeId;
+use crate::values::identity::Identity;
+use crate::values::view::{Member, View};
 use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -4,13 +4,13 @@
 //! return. After a partition that lasts longer than `forget_after`, neither side has the other one in its table. It
 //! heals because each round contacts a few of these addresses.
 
-use crate::address::Url;
-use crate::config::Limits;
-use crate::id::NodeId;
-use crate::message::DigestEntry;
-use crate::record::{Record, id_hash};
-use crate::rng::Rng;
-use crate::time::Instant;
+use crate::values::address::Url;
+use crate::values::config::Limits;
+use crate::values::id::NodeId;
+use crate::values::message::DigestEntry;
+use crate::values::record::{Record, id_hash};
+use crate::values::rng::Rng;
+use crate::values::time::Instant;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

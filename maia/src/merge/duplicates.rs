@@ -3,7 +3,7 @@
 //! One record with a later incarnation may be left from the last process, whose clock was ahead. Only a process that runs answers each
 //! refutation with another one.
 
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// So many later incarnations in a row show a running process.

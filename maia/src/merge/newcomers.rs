@@ -1,7 +1,7 @@
 //! How many unknown ids may come from unknown senders.
 
-use crate::config::Limits;
-use crate::time::Instant;
+use crate::values::config::Limits;
+use crate::values::time::Instant;
 
 /// The ids that may still come, which become more with time.
 #[derive(Debug)]

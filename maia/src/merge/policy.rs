@@ -1,7 +1,7 @@
 //! The replaceable part of the gossip merge: which records enter the member list.
 
-use crate::record::Record;
-use crate::view::Member;
+use crate::values::record::Record;
+use crate::values::view::Member;
 use std::fmt;
 use std::sync::Arc;
 

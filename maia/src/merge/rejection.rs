@@ -1,8 +1,8 @@
 //! Whether the mesh rejects this node.
 
-use crate::address::Url;
-use crate::config::Config;
-use crate::id::NodeId;
+use crate::values::address::Url;
+use crate::values::config::Config;
+use crate::values::id::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

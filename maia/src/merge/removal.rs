@@ -8,15 +8,15 @@
 //! rejects it may be the wrong one. It acts only when all its members reject it.
 
 use super::rejection::Rejection;
-use crate::address::Url;
-use crate::event::{Event, Reason};
 use crate::gossip;
-use crate::id::NodeId;
 use crate::membership::member::MemberState;
-use crate::message::{Caller, MemberUpdate, MeshRejection};
 use crate::node::Node;
 use crate::node::pending::{PendingRequest, Purpose};
-use crate::record::Record;
+use crate::values::address::Url;
+use crate::values::event::{Event, Reason};
+use crate::values::id::NodeId;
+use crate::values::message::{Caller, MemberUpdate, MeshRejection};
+use crate::values::record::Record;
 use std::sync::Arc;
 use std::time::Duration;
 

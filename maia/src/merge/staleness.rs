@@ -4,7 +4,7 @@
 //! each other, each would give it the whole `dead_timeout` again. Clocks cannot show the age of a heartbeat, because they may
 //! differ. Its round can: all nodes with the same gossip interval keep their round numbers close together.
 
-use crate::record::Record;
+use crate::values::record::Record;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! What a node remembers of the calls of other nodes, for `reachability.rs`.
 
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::time::Duration;
 
 #[derive(Debug, Default)]

@@ -1,10 +1,10 @@
 //! The inputs and outputs of a node.
 
-use crate::address::Url;
-use crate::event::Event;
-use crate::identity::Command;
-use crate::message::{Caller, MeshRequest, ReceivedReply, Reply, RequestError, Sender};
-use crate::time::UnixTime;
+use crate::values::address::Url;
+use crate::values::event::Event;
+use crate::values::identity::Command;
+use crate::values::message::{Caller, MeshRequest, ReceivedReply, Reply, RequestError, Sender};
+use crate::values::time::UnixTime;
 
 /// The number of a request. The event loop counts the requests that reach a node, and the node counts those that it sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

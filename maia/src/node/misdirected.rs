@@ -5,11 +5,11 @@
 //! each request names keeps the meshes apart: another node rejects the request, and becomes a member only if this node
 //! has a reason to expect it at that address.
 
-use crate::address::Url;
-use crate::event::Event;
-use crate::id::MeshNames;
-use crate::message::{Caller, MemberUpdate, MeshRejection, MeshRequest};
 use crate::node::Node;
+use crate::values::address::Url;
+use crate::values::event::Event;
+use crate::values::id::MeshNames;
+use crate::values::message::{Caller, MemberUpdate, MeshRejection, MeshRequest};
 
 impl Node {
     /// Rejects a request between nodes that comes from another mesh, or is meant for another node. Requests of

@@ -1,7 +1,7 @@
 //! The other meshes that this node has reported.
 
-use crate::id::MeshNames;
-use crate::time::Instant;
+use crate::values::id::MeshNames;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
 //! The requests of this node that have not been answered yet.
 
-use crate::address::Url;
-use crate::id::NodeId;
 use crate::node::RequestId;
-use crate::record::Timestamp;
-use crate::time::Instant;
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::record::Timestamp;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 
 /// What a request is for.

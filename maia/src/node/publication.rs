@@ -1,6 +1,6 @@
 //! When a new view is published.
 
-use crate::time::Instant;
+use crate::values::time::Instant;
 
 /// The views that this node has published.
 #[derive(Debug)]

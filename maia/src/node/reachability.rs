@@ -4,10 +4,10 @@
 //! members. The only sign of the fault is that no member calls it.
 
 use super::incoming_calls::IncomingCalls;
-use crate::event::Event;
 use crate::membership::member::MemberState;
-use crate::message::{Caller, MeshRequest};
 use crate::node::Node;
+use crate::values::event::Event;
+use crate::values::message::{Caller, MeshRequest};
 use std::time::Duration;
 
 /// The gossip rounds within which a member calls a node that is new to it.

@@ -2,10 +2,10 @@
 
 use crate::gossip;
 use crate::merge::Evidence;
-use crate::message::{
+use crate::node::{Node, RequestId};
+use crate::values::message::{
     Caller, ClusterState, LeaveTarget, MemberUpdate, MeshRejection, MeshRequest, Reply,
 };
-use crate::node::{Node, RequestId};
 
 impl Node {
     pub(crate) fn receive(&mut self, call: RequestId, caller: &Caller, request: MeshRequest) {

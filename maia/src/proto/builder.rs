@@ -1,15 +1,15 @@
 //! The rules of a node, before it is created.
 
-use crate::config::Config;
 use crate::election::Election;
-use crate::error::BuildError;
 use crate::failure_detector::FailureDetector;
-use crate::identity::Identity;
 use crate::join::former::FormerMember;
 use crate::merge::policy::{Admission, MergePolicy};
 use crate::node;
-use crate::rng::Rng;
-use crate::time::{Instant, UnixTime};
+use crate::values::config::Config;
+use crate::values::error::BuildError;
+use crate::values::identity::Identity;
+use crate::values::rng::Rng;
+use crate::values::time::{Instant, UnixTime};
 use std::time::Duration;
 
 /// Chooses the rules of a [`Node`](super::Node). Made by [`Node::builder`](super::Node::builder).

@@ -1,6 +1,6 @@
 //! The request that one node sends to another, and its response.
 
-use crate::message::{MeshRequest as Message, ReceivedReply, Reply, RequestError, Sender};
+use crate::values::message::{MeshRequest as Message, ReceivedReply, Reply, RequestError, Sender};
 use std::io;
 
 /// A request from one node to another.

@@ -1,13 +1,13 @@
 //! The inputs and outputs of the state machine.
 
 use super::exchange::{Request, Response};
-use crate::address::Url;
-use crate::error::Invalid;
-use crate::event::Event;
-use crate::identity::Command;
-use crate::message::{Caller, MeshRequest, ReceivedReply, Reply, Sender};
 use crate::node::RequestId;
-use crate::time::UnixTime;
+use crate::values::address::Url;
+use crate::values::error::Invalid;
+use crate::values::event::Event;
+use crate::values::identity::Command;
+use crate::values::message::{Caller, MeshRequest, ReceivedReply, Reply, Sender};
+use crate::values::time::UnixTime;
 use std::io;
 
 /// Something that has happened to a [`Node`](super::Node).

@@ -1,10 +1,10 @@
 //! Session affinity with a limit on the load of a member.
 
-use crate::record::Fingerprint;
-use crate::rng::Rng;
 use crate::selector::{
     Candidate, Capacity, LeastConnections, RequestInfo, Selector, is_any_half_open,
 };
+use crate::values::record::Fingerprint;
+use crate::values::rng::Rng;
 
 /// Sends requests with the same [affinity key](RequestInfo::affinity_key) to the same member, unless it is much busier than
 /// the others: for members that keep something between requests, such as the cached beginning of a conversation.

@@ -1,11 +1,11 @@
 //! A concurrency limit with a fair queue: the slots of a member, or of one of its servers.
 
-use crate::driver::{Clock, ReadClock};
 use crate::selector::fair_order::{FairOrder, Ticket};
 use crate::selector::health::locked;
 use crate::selector::load::{MemberLoad, Running};
 use crate::selector::size_limit::{HeldSize, RequestSize, SizeLimit, Sizes};
-use crate::time::Instant;
+use crate::values::clock::{Clock, ReadClock};
+use crate::values::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
 use std::fmt;

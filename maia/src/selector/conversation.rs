@@ -1,11 +1,11 @@
 //! Conversations: later requests go where the earlier ones have left something in a cache.
 
-use crate::id::NodeId;
-use crate::rng::Rng;
 use crate::selector::affinity::score;
 use crate::selector::{
     Candidate, Capacity, LeastConnections, RequestInfo, Selector, is_any_half_open, least,
 };
+use crate::values::id::NodeId;
+use crate::values::rng::Rng;
 use std::time::Duration;
 
 /// Keeps the requests of a conversation on one member, which has cached its beginning, unless that is much busier than the others.

@@ -1,6 +1,6 @@
 //! The failures of a member, for logs and people. They do not decide about its health.
 
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::time::Duration;
 
 /// So many outcomes are kept.

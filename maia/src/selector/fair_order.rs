@@ -1,7 +1,7 @@
 //! Fair queueing: the next slot goes to the client whose requests have run for the shortest time while others waited. So a client with a
 //! single question does not wait for all requests of another one, and nobody has to know how long a request takes.
 
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

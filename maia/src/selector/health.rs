@@ -10,7 +10,7 @@
 //! the member gets another one, and the first outcome decides.
 
 use crate::selector::failures::Failures;
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 

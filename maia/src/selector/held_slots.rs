@@ -1,7 +1,7 @@
 //! The slots that a member holds for reservations, until their requests arrive.
 
-use crate::driver::Clock;
 use crate::selector::health::locked;
+use crate::values::clock::Clock;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};

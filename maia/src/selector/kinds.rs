@@ -2,7 +2,7 @@
 
 use crate::selector::changes::Changes;
 use crate::selector::replicas::Replicas;
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 

@@ -5,13 +5,13 @@
 //! is kept until the next report. So the estimate changes with each request that this node sends or finishes.
 //! (Mitzenmacher, “How Useful Is Old Information?”, 2000, section 4.)
 
-use crate::id::NodeId;
 use crate::selector::changes::Changes;
 use crate::selector::failures::Failures;
 use crate::selector::health::{Health, HealthMonitor, LatencyBaseline, Outcome, locked, median};
 use crate::selector::kinds::Kinds;
 use crate::selector::replicas::{ReplicaStatus, Replicas};
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,12 +1,12 @@
 //! Cache-aware load balancing, by the time until a member has read a prompt and the delay that this causes for its other requests.
 
-use crate::id::NodeId;
-use crate::rng::Rng;
 use crate::selector::affinity::score;
 use crate::selector::prompt::Prompt;
 use crate::selector::prompt_cache::Quote;
 use crate::selector::routing_table::MAX_SLOTS;
 use crate::selector::{Candidate, Capacity, RequestInfo, Selector, Turn, is_any_half_open, least};
+use crate::values::id::NodeId;
+use crate::values::rng::Rng;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! against the replica. If the key keeps failing, the replica is ejected for that key alone.
 
 use crate::selector::health::{ENOUGH_FAILURES, LONGEST_PAUSE};
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::collections::VecDeque;
 
 /// How many keys are remembered for each replica.

@@ -1,6 +1,6 @@
 //! A prompt as the hashes of its prefixes, so that members can compare prompts without their text.
 
-use crate::rng::Rng;
+use crate::values::rng::Rng;
 
 /// The hashes of the prefixes of a prompt, one for each KiB. A prompt is any sequence of bytes whose beginning a server may have cached.
 ///

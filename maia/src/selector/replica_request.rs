@@ -1,9 +1,9 @@
 //! Reports the outcome of a request to the replica that it was sent to.
 
-use crate::id::NodeId;
 use crate::selector::health::{Health, Outcome};
 use crate::selector::load::MemberLoad;
 use crate::selector::replicas::{Ending, Placement, Replicas, Sent};
+use crate::values::id::NodeId;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

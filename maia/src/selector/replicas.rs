@@ -3,14 +3,14 @@
 //! A failed connection counts for the whole member, in its `MemberLoad`. An answer counts only for the replica that gave it: a broken
 //! agent does not eject the other agents of its node, and their successes do not hide it.
 
-use crate::id::NodeId;
-use crate::rng::Rng;
 use crate::selector::changes::Changes;
 use crate::selector::comparison::{Comparison, Tally, Turn};
 use crate::selector::failures::{Failures, RECENT};
 use crate::selector::health::{Health, HealthMonitor, LatencyBaseline, Outcome, locked, median};
 use crate::selector::missed_keys::MissedKeys;
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::rng::Rng;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

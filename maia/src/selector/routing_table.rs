@@ -1,15 +1,15 @@
 //! The routing table: the members that can run each kind of request.
 
-use crate::id::Label;
-use crate::message::Status;
 use crate::selector::changes::Changes;
 use crate::selector::comparison::Turn;
 use crate::selector::health::{Health, LatencyBaseline};
 use crate::selector::load::{LoadTracker, MemberLoad};
 use crate::selector::replicas::{Replicas, Standing};
 use crate::selector::{Capacity, least};
-use crate::time::Instant;
-use crate::view::{Capability, Member, View};
+use crate::values::id::Label;
+use crate::values::message::Status;
+use crate::values::time::Instant;
+use crate::values::view::{Capability, Member, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock};

@@ -1,14 +1,14 @@
 //! The members that are tried for one request.
 
-use crate::id::NodeId;
-use crate::record::Fingerprint;
-use crate::rng::Rng;
 use crate::selector::concurrency_limit::QueueFull;
 use crate::selector::replica_request::ReplicaRequest;
 use crate::selector::replicas::Placement;
 use crate::selector::waiting_list::{Offer, QueueKey, Reservation, WaitingList};
 use crate::selector::{Candidate, Candidates, Capacity, RequestInfo, Selector, Turn};
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::record::Fingerprint;
+use crate::values::rng::Rng;
+use crate::values::time::Instant;
 use std::collections::BTreeSet;
 use std::mem::replace;
 use std::time::Duration;

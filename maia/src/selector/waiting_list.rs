@@ -17,10 +17,10 @@ pub use at_limits::LimitOffer;
 pub(super) use at_members::Offer;
 pub use reservation::Reservation;
 
-use crate::driver::{Clock, ReadClock};
 use crate::selector::changes::Changes;
 use crate::selector::health::locked;
-use crate::time::Instant;
+use crate::values::clock::{Clock, ReadClock};
+use crate::values::time::Instant;
 use queue::{Place, Queue, Request};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -11,11 +11,11 @@ mod operations;
 mod policies;
 
 use super::{Network, Outsider, Sim};
-use crate::config::Config;
-use crate::id::NodeId;
 use crate::proto::NodeBuilder;
-use crate::rng::Rng;
-use crate::time::Instant;
+use crate::values::config::Config;
+use crate::values::id::NodeId;
+use crate::values::rng::Rng;
+use crate::values::time::Instant;
 use fault::Fault;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

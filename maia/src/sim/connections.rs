@@ -4,7 +4,7 @@
 //! request without a recipient has a connection of its own.
 
 use super::network::Network;
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 //! The checksums of TCP detect nearly all such damage, so this mostly tests the decoder. A damaged message that can
 //! still be decoded has the same effect as a forged one.
 
-use crate::message::{MeshRequest, Reply, RequestError};
-use crate::rng::Rng;
+use crate::values::message::{MeshRequest, Reply, RequestError};
+use crate::values::rng::Rng;
 use crate::wire::Endpoint;
 use crate::wire::codec::{
     ASK_HEADER, decode_reply, decode_request, encode_reply, encode_request, endpoint,
@@ -53,7 +53,7 @@ fn damaged(mut bytes: Vec<u8>, rng: &mut Rng) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::Digest;
+    use crate::values::message::Digest;
 
     /// Most damaged digests are rejected, and none causes a panic.
     #[test]

@@ -1,7 +1,7 @@
 //! The merge policies of simulated nodes: each machine has a list of names that it rejects.
 
 use crate::merge::policy::MergePolicy;
-use crate::view::Member;
+use crate::values::view::Member;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -4,9 +4,9 @@
 //! Each check has the assumptions that the documentation names, and is skipped while they do not hold.
 
 use super::world::{Machine, World};
-use crate::id::NodeId;
 use crate::membership::member::MemberState;
 use crate::node::Node;
+use crate::values::id::NodeId;
 
 impl World {
     /// Checks the guarantees after an input of the process on this machine.

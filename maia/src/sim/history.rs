@@ -1,8 +1,8 @@
 //! What the checks of the guarantees remember of a run.
 
-use crate::id::NodeId;
-use crate::process_id::ProcessId;
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::process_id::ProcessId;
+use crate::values::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! Additional access to nodes for tests, benchmarks and the simulator.
 
-use crate::id::NodeId;
-use crate::message::{MeshRequest as Message, ReceivedReply, RequestError, Sender};
 use crate::node::Node;
 use crate::proto::exchange::{Request, Response};
-use crate::record::Record;
-use crate::rng::Rng;
-use crate::view::{Counters, Member};
+use crate::values::id::NodeId;
+use crate::values::message::{MeshRequest as Message, ReceivedReply, RequestError, Sender};
+use crate::values::record::Record;
+use crate::values::rng::Rng;
+use crate::values::view::{Counters, Member};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,14 +1,14 @@
 //! A member that forges some of its messages.
 
 use super::process::Process;
-use crate::address::Url;
-use crate::id::NodeId;
-use crate::message::{Digest, DigestReply};
-use crate::message::{MemberUpdate, MeshRequest, Reply, Sender, Status};
 use crate::node::{Input, Node, Output};
-use crate::record::{NodeInfo, Record, Timestamp};
-use crate::rng::Rng;
-use crate::time::{Instant, UnixTime};
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::message::{Digest, DigestReply};
+use crate::values::message::{MemberUpdate, MeshRequest, Reply, Sender, Status};
+use crate::values::record::{NodeInfo, Record, Timestamp};
+use crate::values::rng::Rng;
+use crate::values::time::{Instant, UnixTime};
 use std::sync::Arc;
 
 /// The fraction of records that are forged.

@@ -4,9 +4,9 @@
 //! forgery as soon as it learns of it. So the watch notes each forged record, and allows other nodes to believe it
 //! until the owner has a higher version.
 
-use crate::id::NodeId;
-use crate::message::{LeaveTarget, MemberUpdate, MeshRequest, Reply};
-use crate::record::{Timestamp, Version};
+use crate::values::id::NodeId;
+use crate::values::message::{LeaveTarget, MemberUpdate, MeshRequest, Reply};
+use crate::values::record::{Timestamp, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All forged records so far.

@@ -6,9 +6,9 @@
 
 use super::world::World;
 use crate::election::leadership::Mode;
-use crate::message::Status;
 use crate::node::Node;
-use crate::process_id::ProcessId;
+use crate::values::message::Status;
+use crate::values::process_id::ProcessId;
 use std::time::Duration;
 
 /// The time between two searches for a connected majority.

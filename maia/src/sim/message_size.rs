@@ -1,6 +1,6 @@
 //! The size of messages: bodies as the real encoders write them, with HTTP headers.
 
-use crate::message::{MeshRequest, Reply};
+use crate::values::message::{MeshRequest, Reply};
 use crate::wire::codec::{encode_reply, encode_request};
 
 /// The size of the HTTP headers of a request and of an answer with an id of 36 characters. A test of the daemon measures them.

@@ -6,18 +6,18 @@
 
 use super::process::Process;
 use super::world::WALL_AT_START;
-use crate::address::Url;
-use crate::error::Invalid;
-use crate::id::{MeshNames, Name, NodeId};
-use crate::identity::Load;
-use crate::message::{
+use crate::node::{Input, Output, RequestId};
+use crate::values::address::Url;
+use crate::values::error::Invalid;
+use crate::values::id::{MeshNames, Name, NodeId};
+use crate::values::identity::Load;
+use crate::values::message::{
     ClusterState, LeaveTarget, MemberUpdate, MeshRejection, MeshRequest, ReceivedReply, Reply,
     Sender, Status,
 };
-use crate::node::{Input, Output, RequestId};
-use crate::record::{NodeInfo, Record, Timestamp, Version};
-use crate::rng::Rng;
-use crate::time::{Instant, UnixTime};
+use crate::values::record::{NodeInfo, Record, Timestamp, Version};
+use crate::values::rng::Rng;
+use crate::values::time::{Instant, UnixTime};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

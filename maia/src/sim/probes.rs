@@ -3,9 +3,9 @@
 //! All times are on the clock that measures silence, unless they are an `Instant`.
 
 use super::snapshot::{MemberRow, Moment, is_probe};
-use crate::address::Url;
 use crate::node::{Node, Output, RequestId};
-use crate::time::Instant;
+use crate::values::address::Url;
+use crate::values::time::Instant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 

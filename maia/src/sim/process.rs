@@ -1,9 +1,9 @@
 //! Processes that can run on a simulated machine.
 
-use crate::id::NodeId;
-use crate::message::{Sender, Status};
 use crate::node::{Input, Node, Output};
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::message::{Sender, Status};
+use crate::values::time::Instant;
 use std::fmt::Debug;
 
 /// A process on a simulated machine: a [`Node`], an [`OlderNode`](super::OlderNode), or one of a test.

@@ -1,7 +1,7 @@
 //! Earlier messages, which the network can replay.
 
-use crate::message::{Caller, MeshRequest};
-use crate::rng::Rng;
+use crate::values::message::{Caller, MeshRequest};
+use crate::values::rng::Rng;
 
 /// The number of messages that are kept.
 const KEPT: usize = 64;

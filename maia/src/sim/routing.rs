@@ -1,9 +1,9 @@
 //! Checks that requests are sent only to members that take them.
 
-use crate::id::{Label, NodeId};
-use crate::message::Status;
 use crate::selector::{RoutingTable, Trust};
-use crate::view::{Capability, Member, View};
+use crate::values::id::{Label, NodeId};
+use crate::values::message::Status;
+use crate::values::view::{Capability, Member, View};
 use std::sync::Arc;
 
 /// The agent that every simulated node hosts.

@@ -1,13 +1,13 @@
 //! A snapshot of a node for checking the invariants. Only this file reads the state of a node for that.
 
-use crate::address::Url;
-use crate::id::NodeId;
-use crate::message::Status;
 use crate::node::pending::Purpose;
 use crate::node::{Node, RequestId};
-use crate::record::Version;
-use crate::time::Instant;
-use crate::view::{Member, View};
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::message::Status;
+use crate::values::record::Version;
+use crate::values::time::Instant;
+use crate::values::view::{Member, View};
 use std::sync::Arc;
 use std::time::Duration;
 

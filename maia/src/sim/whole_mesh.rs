@@ -2,8 +2,8 @@
 
 use super::Sim;
 use super::world::Machine;
-use crate::message::Status;
 use crate::node::Node;
+use crate::values::message::Status;
 use std::time::Duration;
 
 impl Sim {

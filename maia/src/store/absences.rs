@@ -3,7 +3,7 @@
 
 use super::Conditions;
 use crate::jobs::KeeperId;
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

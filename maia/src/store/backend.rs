@@ -1,9 +1,9 @@
 //! What differs between the jobs of the library and the batches of the daemon.
 
 use crate::jobs::{Attempts, End, KeeperId, ListId, Message, ResultId, Terms};
-use crate::record::url_hash;
-use crate::time::UnixTime;
-use crate::view::{Member, Status, View};
+use crate::values::record::url_hash;
+use crate::values::time::UnixTime;
+use crate::values::view::{Member, Status, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;

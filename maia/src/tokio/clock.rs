@@ -1,7 +1,7 @@
 //! The clock of a node on tokio.
 
-use crate::driver::Clock;
-use crate::time::{Instant, UnixTime};
+use crate::values::clock::Clock;
+use crate::values::time::{Instant, UnixTime};
 
 /// Monotonic time since [`SystemClock::start`], and the time of day of the system.
 #[derive(Clone, Copy, Debug)]

@@ -2,19 +2,19 @@
 //!
 //! The format is that of 0.40 nodes, which ignore the newer field `ext`.
 
-use super::fields::{Object, object, present};
 use super::{Endpoint, NODE_ID_HEADER, mesh_names, text};
-use crate::address::Url;
-use crate::election::candidacy::Candidacy;
-use crate::error::Invalid;
-use crate::id::{Label, MeshNames, Name, NodeId};
-use crate::identity::{Load, METADATA_FIELDS, Metadata, Percent};
-use crate::legacy;
-use crate::message::{
+use crate::values::address::Url;
+use crate::values::candidacy::Candidacy;
+use crate::values::error::Invalid;
+use crate::values::fields::{Object, object, present};
+use crate::values::id::{Label, MeshNames, Name, NodeId};
+use crate::values::identity::{Load, METADATA_FIELDS, Metadata, Percent};
+use crate::values::legacy_texts;
+use crate::values::message::{
     ClusterState, Digest, DigestReply, LeaveTarget, MemberList, MemberUpdate, MeshRejection,
     MeshRequest, ReceivedReply, RejectionCause, Reply, RequestError, Status, Vote,
 };
-use crate::record::{Extension, NodeInfo, Record, Timestamp, Version};
+use crate::values::record::{Extension, NodeInfo, Record, Timestamp, Version};
 use http::header::CONTENT_TYPE;
 use serde::de::{Deserializer, Error, IgnoredAny};
 use serde::ser::Serializer;
@@ -238,7 +238,7 @@ pub fn decode_reply(endpoint: Endpoint, status: u16, body: &[u8]) -> Result<Repl
                     Some(NOT_ADMITTED) => Some(RejectionCause::NotAdmitted),
                     Some(FORBIDDEN_ADDRESS) => Some(RejectionCause::ForbiddenAddress),
                     Some(_) => None,
-                    None => legacy::texts::rejection_cause(&detail),
+                    None => legacy_texts::rejection_cause(&detail),
                 };
                 return Err(RequestError::Rejected { cause, detail });
             }

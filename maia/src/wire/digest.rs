@@ -9,10 +9,10 @@
 //! The decoder accepts only what the encoder writes. A wrong length, a number that is too large or a byte too many makes the
 //! whole message invalid.
 
-use crate::error::Invalid;
-use crate::identity::Load;
-use crate::message::{Digest, DigestEntry, DigestReply, LoadReport};
-use crate::record::Timestamp;
+use crate::values::error::Invalid;
+use crate::values::identity::Load;
+use crate::values::message::{Digest, DigestEntry, DigestReply, LoadReport};
+use crate::values::record::Timestamp;
 
 /// The version of this encoding.
 const VERSION: u8 = 1;
@@ -360,7 +360,7 @@ impl<'a> DigestReader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Rng;
+    use crate::values::rng::Rng;
 
     fn some(rng: &mut Rng, members: usize) -> Digest {
         let base = 1_000_000 + rng.below(1_000) as u64;

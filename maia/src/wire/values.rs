@@ -1,10 +1,10 @@
 //! How serde writes the members and the metadata for programs. Nodes exchange the forms of `codec.rs` instead.
 
-use crate::address::Url;
-use crate::event::Reason;
-use crate::id::{Label, Name, NodeId};
-use crate::identity::{Load, Metadata};
-use crate::view::{Counters, Member, SeedView, View};
+use crate::values::address::Url;
+use crate::values::event::Reason;
+use crate::values::id::{Label, Name, NodeId};
+use crate::values::identity::{Load, Metadata};
+use crate::values::view::{Counters, Member, SeedView, View};
 use serde::de::{Deserializer, Error};
 use serde::ser::Serializer;
 use serde::{Deserialize, Serialize};

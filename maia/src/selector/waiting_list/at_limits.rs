@@ -4,7 +4,7 @@ use super::WaitingList;
 use super::waiter::Waiter;
 use crate::selector::concurrency_limit::{ConcurrencyLimit, Permit, QueueFull};
 use crate::selector::size_limit::RequestSize;
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};

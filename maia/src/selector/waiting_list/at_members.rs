@@ -3,10 +3,10 @@
 use super::queue::{Place, Queue, Request};
 use super::waiter::Waiter;
 use super::{QueueKey, Reservation, WaitingList};
-use crate::id::NodeId;
 use crate::selector::concurrency_limit::QueueFull;
-use crate::time::Instant;
-use crate::view::Member;
+use crate::values::id::NodeId;
+use crate::values::time::Instant;
+use crate::values::view::Member;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! also needs a connection, so only the clients whose turn comes first have one. Clients with several requests cannot take all of them: a
 //! single question is in the queue of each member at once, and waits for one running request.
 
-use crate::id::NodeId;
 use crate::selector::held_slots::MAX_GRANT;
-use crate::time::Instant;
+use crate::values::id::NodeId;
+use crate::values::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;

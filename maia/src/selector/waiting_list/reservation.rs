@@ -2,7 +2,7 @@
 
 use super::WaitingList;
 use super::queue::Queue;
-use crate::view::Member;
+use crate::values::view::Member;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::selector::{ConcurrencyLimit, Permit, QueueFull};
 use crate::tokio::SystemClock;
-use crate::view::Member;
+use crate::values::view::Member;
 use crate::{Identity, NodeId};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

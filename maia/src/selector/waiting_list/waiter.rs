@@ -4,7 +4,7 @@
 use super::WaitingList;
 use crate::selector::changes::Subscription;
 use crate::selector::concurrency_limit::QueueFull;
-use crate::time::Instant;
+use crate::values::time::Instant;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::task::{Context, Poll};

@@ -1,6 +1,6 @@
 //! The kinds of fault in a random run.
 
-use crate::rng::Rng;
+use crate::values::rng::Rng;
 
 /// A fault in a random run, or the end of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

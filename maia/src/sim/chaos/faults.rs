@@ -2,10 +2,10 @@
 
 use super::Chaos;
 use super::fault::Fault;
-use crate::identity::Command;
-use crate::identity::Load;
-use crate::rng::Rng;
 use crate::sim::Lie;
+use crate::values::identity::Command;
+use crate::values::identity::Load;
+use crate::values::rng::Rng;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Faults of a random run that come from operating a service: deployments, suspended machines, wrong settings.
 
 use super::Chaos;
-use crate::id::NodeId;
 use crate::proto::NodeBuilder;
+use crate::values::id::NodeId;
 use std::time::Duration;
 
 /// How wrong the clock of a new machine can be, in milliseconds: local time instead of UTC, or a day.

@@ -1,7 +1,7 @@
 //! The events of a mesh, for readers of any speed.
 
 use super::receiving::Receiving;
-use crate::event::Event;
+use crate::values::event::Event;
 use futures_core::Stream;
 use std::fmt;
 use std::future::poll_fn;

@@ -1,8 +1,8 @@
 //! Waits until the node of a mesh has joined.
 
-use crate::address::Url;
 use crate::tokio::Mesh;
-use crate::view::{SeedFailure, SeedView, View};
+use crate::values::address::Url;
+use crate::values::view::{SeedFailure, SeedView, View};
 use std::fmt;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::receiving::Receiving;
 use crate::driver::Handle;
 use crate::tokio::Mesh;
-use crate::view::View;
+use crate::values::view::View;
 use futures_core::Stream;
 use std::future::poll_fn;
 use std::pin::Pin;

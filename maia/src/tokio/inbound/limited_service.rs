@@ -1,7 +1,6 @@
 //! A service that runs only so many requests at once, and answers the reservations of clients.
 
 use crate::driver::Handle;
-use crate::id::Label;
 use crate::selector::{ConcurrencyLimit, HeldSlots, MAX_GRANT, Permit, QueueFull};
 use crate::tokio::network::body::{BoxError, READ_TIMEOUT, read_body};
 use crate::tokio::protocol_thread;
@@ -10,7 +9,8 @@ use crate::tokio::slot_messages::{
     RESERVE_PATH, RETURNED, SERVICE, SLOT, WANTED,
 };
 use crate::tokio::{Mesh, SystemClock};
-use crate::view::Capability;
+use crate::values::id::Label;
+use crate::values::view::Capability;
 use crate::wire::Peer;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Frame, SizeHint};

@@ -2,12 +2,12 @@
 
 use super::shared_listener::SharedListener;
 use crate::driver::Handle;
-use crate::message::{MeshRejection, Reply};
 use crate::tokio::grpc::{self, DeadlineBody};
 use crate::tokio::jobs::{self, JobsByName};
 use crate::tokio::network::body::{BoxError, READ_TIMEOUT, read_body};
 use crate::tokio::outbound::sender::Deadline;
 use crate::tokio::protocol_thread::run_on;
+use crate::values::message::{MeshRejection, Reply};
 use crate::wire::{Endpoint, Peer, codec};
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Bytes, Incoming};

@@ -1,10 +1,10 @@
 //! Serves until a signal, and then shuts down gracefully.
 
 use super::signal::shutdown_signal;
-use crate::identity::Command;
 use crate::tokio::Mesh;
 use crate::tokio::jobs::LeftBehind;
 use crate::tokio::network::body::BoxError;
+use crate::values::identity::Command;
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::{Request, Response};
 use std::pin::Pin;

@@ -3,10 +3,10 @@
 use super::calls::Call;
 use super::folder::{Kind, split};
 use super::{Keeper, MAX_BYTES};
-use crate::driver::Clock;
 use crate::jobs::{Attempts, End, Input, KeeperId, ListId, Message, ResultId, Terms};
 use crate::store::{Backend, Conditions};
-use crate::time::UnixTime;
+use crate::values::clock::Clock;
+use crate::values::time::UnixTime;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, PoisonError};
 use tokio::task::{JoinError, JoinSet};

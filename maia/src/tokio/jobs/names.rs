@@ -3,8 +3,8 @@
 use super::Keeper;
 use super::calls::Question;
 use super::left_behind::LeftBehind;
-use crate::id::Label;
 use crate::tokio::protocol_thread;
+use crate::values::id::Label;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Response, StatusCode};

@@ -2,7 +2,7 @@
 
 use super::{Keeper, draw};
 use crate::jobs::{KeeperId, REPLICAS};
-use crate::rng::Rng;
+use crate::values::rng::Rng;
 use std::sync::{MutexGuard, PoisonError};
 
 /// The members that keep a new job. Until this is dropped, the job counts for the first one, although the store does not have it yet.

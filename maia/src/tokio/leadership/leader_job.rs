@@ -1,9 +1,10 @@
 //! A task that one member of the mesh runs: the leader.
 
 use super::leader_tasks::{LeaderTasks, RunningTask};
-use crate::driver::{Clock, Handle};
-use crate::identity::Command;
+use crate::driver::Handle;
 use crate::tokio::{Mesh, SystemClock};
+use crate::values::clock::Clock;
+use crate::values::identity::Command;
 use std::any::Any;
 use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -7,8 +7,8 @@
 
 use crate::driver::Handle;
 use crate::election::term;
-use crate::identity::{Command, Metadata};
-use crate::view::{Member, Status};
+use crate::values::identity::{Command, Metadata};
+use crate::values::view::{Member, Status};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;

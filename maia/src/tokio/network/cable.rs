@@ -6,8 +6,8 @@
     reason = "only the system knows its routes"
 )]
 
-use crate::address::is_cable_address;
 use crate::tokio::Tls;
+use crate::values::address::is_cable_address;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 impl Tls {

@@ -3,9 +3,9 @@
 //! The system lists the address of this machine first, and a node cannot always tell its own address from others. So it calls the
 //! addresses in random order, until a node with another id responds.
 
-use crate::id::NodeId;
 use crate::proto::exchange::Response;
-use crate::rng::Rng;
+use crate::values::id::NodeId;
+use crate::values::rng::Rng;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -97,8 +97,8 @@ fn judge(own: &NodeId, outcome: &Outcome) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::message::{ReceivedReply, Reply};
+    use crate::values::config::Config;
+    use crate::values::message::{ReceivedReply, Reply};
     use io::ErrorKind::{AddrNotAvailable, ConnectionRefused, PermissionDenied, TimedOut};
     use tokio::time::{Instant, sleep};
 

@@ -5,11 +5,11 @@ use super::linger::Linger;
 use super::seed_search;
 #[cfg(feature = "tls")]
 use super::tls::{self, Tls};
-use crate::address::{Host, Url, may_be_called};
-use crate::config::Config;
 use crate::driver::Transport;
 use crate::proto::exchange::{Request as Message, Response as Reply};
 use crate::tokio::dns;
+use crate::values::address::{Host, Url, may_be_called};
+use crate::values::config::Config;
 use crate::wire::{Endpoint, codec};
 use http_body_util::Full;
 use hyper::body::{Body, Bytes, Incoming};

@@ -12,9 +12,9 @@ pub(crate) use failure::StreamReset;
 
 use super::breaker::{Breakable, Breaker};
 use super::send_error::Cause;
-use crate::address::Url;
 use crate::tokio::network::transport::HttpTransport;
 use crate::tokio::replay_body::AttemptBody;
+use crate::values::address::Url;
 use failure::{invalid, not_connected, unsent};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;

@@ -4,7 +4,7 @@ use super::connection_pool::Loan;
 use super::member_end::{MemberEnd, MemberWatch};
 use super::response_report::ResponseReport;
 use crate::tokio::grpc::DeadlineBody;
-use crate::view::Member;
+use crate::values::view::Member;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use std::fmt;
 use std::pin::Pin;

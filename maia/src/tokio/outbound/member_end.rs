@@ -1,9 +1,9 @@
 //! Says when a member will not finish its responses, although its connections may be open.
 
-use crate::config::Config;
 use crate::driver::Handle;
-use crate::id::NodeId;
-use crate::view::Status;
+use crate::values::config::Config;
+use crate::values::id::NodeId;
+use crate::values::view::Status;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::send_error::SendErrorKind;
 use crate::choice::Choice;
-use crate::view::Member;
+use crate::values::view::Member;
 
 /// The member that gets a request. It is in a box, because each step of a request and of its response moves it.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use crate::selector::Reservation;
 use crate::tokio::protocol_thread;
 use crate::tokio::replay_body::AttemptBody;
 use crate::tokio::slot_messages::{self, AGE, CLIENT, RELEASE_PATH, RESERVE_PATH, SLOT, WANTED};
-use crate::view::Member;
+use crate::values::view::Member;
 use http_body_util::Full;
 use hyper::http::request::Builder;
 use hyper::{HeaderMap, Request};

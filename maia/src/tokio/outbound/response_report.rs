@@ -3,7 +3,7 @@
 use super::recipient::Recipient;
 use super::verdict::{Rule, Verdict};
 use crate::tokio::replay_body::BodyFailure;
-use crate::view::Member;
+use crate::values::view::Member;
 use hyper::{HeaderMap, Response, Version};
 use std::time::Duration;
 

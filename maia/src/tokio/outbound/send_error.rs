@@ -1,8 +1,8 @@
 //! Why a request of the program got no response.
 
-use crate::address::Url;
-use crate::id::Name;
-use crate::view::Member;
+use crate::values::address::Url;
+use crate::values::id::Name;
+use crate::values::view::Member;
 use std::{fmt, io};
 
 /// A request that got no response from a member.

@@ -4,7 +4,6 @@ mod late_binding;
 
 use super::policy::{AffinityKey, Idempotent, Policy, Target};
 use crate::choice::Choices;
-use crate::id::NodeId;
 use crate::selector::SLOTS_KEY;
 use crate::tokio::grpc;
 use crate::tokio::outbound::member_body::MemberBody;
@@ -15,7 +14,8 @@ use crate::tokio::outbound::sender::{Deadline, RawBody};
 use crate::tokio::outbound::verdict::Verdict;
 use crate::tokio::replay_body::{AttemptBody, ReplayBody};
 use crate::tokio::slot_messages::{DECLINED, FULL, IF_FREE, RETURNED, SERVICE, SLOT};
-use crate::view::{Capability, Status};
+use crate::values::id::NodeId;
+use crate::values::view::{Capability, Status};
 use hyper::body::Body;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;

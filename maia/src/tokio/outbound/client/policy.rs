@@ -1,14 +1,14 @@
 //! The settings of a client, and those that a single request carries.
 
 use crate::balancer::Balancer;
-use crate::error::Invalid;
-use crate::id::{Label, NodeId};
-use crate::record::Fingerprint;
 use crate::selector::WaitingList;
 use crate::tokio::outbound::reserved_slot::ReservedSlot;
 use crate::tokio::outbound::retry_budget::RetryBudget;
 use crate::tokio::outbound::sender::Sender;
 use crate::tokio::outbound::verdict::Rule;
+use crate::values::error::Invalid;
+use crate::values::id::{Label, NodeId};
+use crate::values::record::Fingerprint;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use std::fmt;

@@ -3,11 +3,11 @@
 
 use super::Loan;
 use super::failure::{describe, invalid, not_connected, unsent};
-use crate::address::Url;
 use crate::tokio::network::transport::HttpTransport;
 use crate::tokio::outbound::breaker::{Breakable, Breaker};
 use crate::tokio::outbound::send_error::Cause;
 use crate::tokio::replay_body::AttemptBody;
+use crate::values::address::Url;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};

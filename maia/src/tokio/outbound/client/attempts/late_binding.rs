@@ -9,7 +9,7 @@ use crate::tokio::outbound::reserved_slot::{self, ReservedSlot};
 use crate::tokio::outbound::send_error::{SendError, SendErrorKind};
 use crate::tokio::replay_body::AttemptBody;
 use crate::tokio::slot_messages::{CLIENT, DECLINED_BYTES, IF_FREE, SLOT};
-use crate::view::Member;
+use crate::values::view::Member;
 use hyper::HeaderMap;
 use hyper::body::Body;
 use hyper::header::HeaderValue;

@@ -1,10 +1,10 @@
 //! Tells processes with the same node id apart: a program may keep its id over restarts, and start the next process too early.
 
-use crate::address::Url;
-use crate::id::NodeId;
-use crate::record::{Record, url_hash};
-use crate::rng::Rng;
-use crate::time::UnixTime;
+use crate::values::address::Url;
+use crate::values::id::NodeId;
+use crate::values::record::{Record, url_hash};
+use crate::values::rng::Rng;
+use crate::values::time::UnixTime;
 
 /// The process that has written a record. The incarnation cannot say that, because it also changes while a process runs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,6 +1,6 @@
 //! Why an attempt to join through a seed has failed.
 
-use crate::message::{RejectionCause, RequestError};
+use crate::values::message::{RejectionCause, RequestError};
 
 /// Why a node could not join through a seed: see [`View::seed_failure`](crate::View::seed_failure).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

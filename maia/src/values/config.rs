@@ -1,10 +1,10 @@
 //! The settings of a node, with their defaults.
 
-use crate::address::Url;
-use crate::error::Invalid;
-use crate::id::MeshNames;
+use crate::values::address::Url;
 #[cfg(feature = "wire")]
-use crate::wire::durations;
+use crate::values::durations;
+use crate::values::error::Invalid;
+use crate::values::id::MeshNames;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub struct Config {
     /// Whether the mesh has a key. If so, the node rejects requests whose sender has not proved to the transport that
     /// it has the key. Defaults to `false`. A `Mesh` with a key sets it itself.
     pub requires_key: bool,
-    /// Whether a node without seeds waits for [`Command::Seeds`](crate::identity::Command::Seeds). If not, it starts a
+    /// Whether a node without seeds waits for [`Command::Seeds`](crate::values::identity::Command::Seeds). If not, it starts a
     /// new mesh. Defaults to `false`. Set it if you look up the seeds after the start.
     pub seeds_follow: bool,
     /// Time between two gossip rounds, and so between two heartbeats. Defaults to 2 s; 0.2 s to 10 s are sensible. A shorter

@@ -1,6 +1,6 @@
 //! The only code that reads the wording of a message, where a release has no typed cause.
 
-use crate::message::RejectionCause;
+use crate::values::message::RejectionCause;
 
 /// The cause of a rejection by a node up to 0.1.6, which sends only a text.
 pub(crate) fn rejection_cause(detail: &str) -> Option<RejectionCause> {
@@ -27,8 +27,8 @@ pub(crate) fn is_silence(failure: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::join::failure::SeedFailure;
-    use crate::message::RequestError;
+    use crate::values::message::RequestError;
+    use crate::values::seed_failure::SeedFailure;
 
     #[test]
     fn the_text_of_a_failure_agrees_with_its_cause() {

@@ -1,11 +1,8 @@
 //! The ways in which `expected_nodes` can disagree with the mesh.
 
-use super::candidacy::majority;
-use crate::id::Name;
-use crate::time::Instant;
+use crate::values::candidacy::majority;
+use crate::values::id::Name;
 use std::fmt;
-use std::mem::Discriminant;
-use std::sync::Arc;
 
 /// A disagreement between [`Config::expected_nodes`](crate::Config::expected_nodes) and the mesh. `Display` writes one line with the
 /// cause and the remedy.
@@ -108,20 +105,5 @@ impl QuorumProblem {
 impl fmt::Display for QuorumProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}; {}", self.finding(), self.remedy())
-    }
-}
-
-/// The problems that this node has found.
-#[derive(Debug, Default)]
-pub(crate) struct QuorumCheck {
-    /// The kinds of problem at the last check, and since when each has lasted.
-    pub(super) found: Vec<(Discriminant<QuorumProblem>, Instant)>,
-    /// The problems that have lasted for long enough. Views share the list.
-    pub(crate) reported: Option<Arc<Vec<QuorumProblem>>>,
-}
-
-impl QuorumCheck {
-    pub(super) fn reported(&self) -> &[QuorumProblem] {
-        self.reported.as_deref().map_or(&[], Vec::as_slice)
     }
 }

@@ -1,6 +1,6 @@
 //! The permission to act as the leader.
 
-use crate::time::{Instant, UnixTime};
+use crate::values::time::{Instant, UnixTime};
 
 /// The permission of a node to act as the leader for a limited time: see [`View::lease`](crate::View::lease).
 ///

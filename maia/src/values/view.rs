@@ -3,17 +3,17 @@
 //! A node publishes a view when membership, a status or the leader changes, and once every gossip round, with the newest
 //! heartbeats and loads.
 
-use crate::address::Url;
-use crate::election::lease::Lease;
-use crate::election::quorum_problem::QuorumProblem;
-use crate::event::{Event, Reason};
-use crate::id::{Label, Name, NodeId};
-use crate::identity::{Identity, Load, Metadata};
-pub use crate::join::failure::SeedFailure;
-use crate::legacy::texts::is_silence;
-pub use crate::message::Status;
-use crate::record::Record;
-use crate::time::{Instant, UnixTime};
+use crate::values::address::Url;
+use crate::values::event::{Event, Reason};
+use crate::values::id::{Label, Name, NodeId};
+use crate::values::identity::{Identity, Load, Metadata};
+use crate::values::lease::Lease;
+use crate::values::legacy_texts::is_silence;
+pub use crate::values::message::Status;
+use crate::values::quorum_problem::QuorumProblem;
+use crate::values::record::Record;
+pub use crate::values::seed_failure::SeedFailure;
+use crate::values::time::{Instant, UnixTime};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The keys of the pairs that the library itself adds to the metadata of a node.
 
-use crate::error::Invalid;
-use crate::identity::Metadata;
+use crate::values::error::Invalid;
+use crate::values::identity::Metadata;
 
 /// The pairs of the program, and those of the library in `current`. A new key of the library begins with `maia.`.
 pub(crate) fn keep(current: &Metadata, program: &Metadata) -> Result<Metadata, Invalid> {

@@ -1,7 +1,7 @@
 //! The addresses of nodes, and the addresses that a node must not call when a peer names them.
 
-use crate::error::{Invalid, excerpt};
-use crate::id::text_traits;
+use crate::values::error::{Invalid, excerpt};
+use crate::values::id::text_traits;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;

@@ -5,15 +5,15 @@
 //! of each part. So it is commutative, associative and idempotent, and gossip may arrive late, twice, or in any order.
 //! (Shapiro et al., “Conflict-free Replicated Data Types”, 2011, section 2: a join semilattice.)
 
-use crate::address::Url;
-use crate::config::Config;
-use crate::election::candidacy::Candidacy;
-use crate::error::Invalid;
-use crate::id::{Label, Name, NodeId};
-use crate::identity::{Identity, Load, Metadata};
-use crate::time::UnixTime;
+use crate::values::address::Url;
+use crate::values::candidacy::Candidacy;
+use crate::values::config::Config;
+use crate::values::error::Invalid;
 #[cfg(feature = "wire")]
-use crate::wire::fields::{present, read_more, write_more};
+use crate::values::fields::{present, read_more, write_more};
+use crate::values::id::{Label, Name, NodeId};
+use crate::values::identity::{Identity, Load, Metadata};
+use crate::values::time::UnixTime;
 use std::num::NonZeroU32;
 #[cfg(feature = "wire")]
 use std::ops::Not;
@@ -464,6 +464,6 @@ impl Fingerprint {
     }
 
     pub(crate) fn finish(&self) -> u64 {
-        crate::rng::Rng::from_seed(self.0).draw()
+        crate::values::rng::Rng::from_seed(self.0).draw()
     }
 }

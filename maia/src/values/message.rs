@@ -1,9 +1,9 @@
 //! The messages between nodes: requests and replies.
 
-use crate::error::Invalid;
-use crate::id::{MeshNames, NodeId};
-use crate::identity::Load;
-use crate::record::{Record, Timestamp};
+use crate::values::error::Invalid;
+use crate::values::id::{MeshNames, NodeId};
+use crate::values::identity::Load;
+use crate::values::record::{Record, Timestamp};
 use std::fmt;
 use std::io;
 use std::net::IpAddr;

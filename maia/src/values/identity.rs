@@ -1,8 +1,8 @@
 //! The identity, metadata and load of a node, and the commands that change them.
 
-use crate::address::Url;
-use crate::error::{Invalid, excerpt};
-use crate::id::{Label, Name, NodeId, is_label};
+use crate::values::address::Url;
+use crate::values::error::{Invalid, excerpt};
+use crate::values::id::{Label, Name, NodeId, is_label};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +75,7 @@ pub enum Command {
     UpdateMetadata(Metadata),
     /// The address at which other nodes call this one. Sent to other nodes at once.
     Url(Url),
-    /// The addresses of the seeds, in place of the previous ones. See [`Config::seeds_follow`](crate::config::Config::seeds_follow).
+    /// The addresses of the seeds, in place of the previous ones. See [`Config::seeds_follow`](crate::values::config::Config::seeds_follow).
     Seeds(Vec<Url>),
     /// Removes a dead member from the member list of this node, and makes all members stop calling its address. The member may also
     /// have left, or have been removed within the last day. Outdated gossip does not bring it back, but it can call the mesh itself.
@@ -186,9 +186,9 @@ impl Load {
 /// Key-value pairs that a program attaches to its node, for example its zone. All members see them
 /// ([`Member::metadata`](crate::Member::metadata)).
 ///
-/// Set them in [`Identity::metadata`](crate::identity::Identity::metadata), and change them with
+/// Set them in [`Identity::metadata`](crate::values::identity::Identity::metadata), and change them with
 /// [`Handle::set_metadata`](crate::Handle::set_metadata), or several at once with
-/// [`Command::UpdateMetadata`](crate::identity::Command::UpdateMetadata).
+/// [`Command::UpdateMetadata`](crate::values::identity::Command::UpdateMetadata).
 /// ```
 /// use maia::Metadata;
 ///

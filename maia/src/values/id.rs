@@ -1,6 +1,6 @@
 //! Ids and names: text that is validated when it is created.
 
-use crate::error::{Invalid, excerpt};
+use crate::values::error::{Invalid, excerpt};
 use std::fmt;
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Durations in files and reports: text with a unit, such as `2s`, or a number of seconds.
 
-use crate::error::excerpt;
+use crate::values::error::excerpt;
 use serde::de::{Deserializer, Error, Visitor};
 use serde::ser::Serializer;
 use std::fmt;

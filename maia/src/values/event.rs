@@ -1,11 +1,11 @@
 //! Events: changes in the mesh, as this node sees them.
 
-use crate::address::Url;
-use crate::election::quorum_problem::QuorumProblem;
-use crate::error::Invalid;
-use crate::id::{MeshNames, Name, NodeId};
+use crate::values::address::Url;
 #[cfg(feature = "wire")]
-use crate::wire::durations::as_seconds;
+use crate::values::durations::as_seconds;
+use crate::values::error::Invalid;
+use crate::values::id::{MeshNames, Name, NodeId};
+use crate::values::quorum_problem::QuorumProblem;
 use std::fmt;
 use std::time::Duration;
 
