@@ -2,9 +2,9 @@
 
 use crate::choice::{CandidateSource, Choices};
 use crate::driver::Handle;
-use crate::membership::source::Membership;
 use crate::selector::{BoundedAffinity, RoutingTable, Selector};
 use crate::values::clock::{Clock, ReadClock};
+use crate::values::member_source::Membership;
 use crate::values::rng::Rng;
 use crate::values::time::Instant;
 use crate::values::view::{Capability, View};

@@ -65,12 +65,12 @@ mod builder;
 pub(crate) mod exchange;
 mod io;
 
-pub use crate::node::RequestId;
+pub use crate::state_machine::node::RequestId;
 pub use builder::NodeBuilder;
 pub use io::{IncomingRequest, Input, OutgoingResponse, Output};
 
-use crate::election::Election;
-use crate::node;
+use crate::state_machine::election::Election;
+use crate::state_machine::node;
 use crate::values::config::Config;
 use crate::values::error::BuildError;
 use crate::values::identity::{Identity, Metadata};
@@ -150,7 +150,7 @@ impl Node {
     }
 
     pub(crate) fn metadata(&self) -> &Metadata {
-        self.0.local.record.metadata()
+        self.0.metadata()
     }
 
     pub(crate) fn set_active_requests(&mut self, active: u32) {

@@ -6,10 +6,10 @@
 //! [`failure_detector`](crate::failure_detector) and [`selector`](crate::selector).
 
 #[doc(inline)]
-pub use crate::election::Election;
-#[doc(inline)]
-pub use crate::failure_detector::FailureDetector;
-pub use crate::membership::source::{Membership, StaticMembership};
-pub use crate::merge::policy::{AdmitAll, MergePolicy};
-#[doc(inline)]
 pub use crate::selector::{LeastConnections, Selector};
+#[doc(inline)]
+pub use crate::state_machine::election::Election;
+#[doc(inline)]
+pub use crate::state_machine::failure_detector::FailureDetector;
+pub use crate::state_machine::merge::policy::{AdmitAll, MergePolicy};
+pub use crate::values::member_source::{Membership, StaticMembership};

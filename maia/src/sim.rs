@@ -53,8 +53,8 @@ pub use outsider::Outsider;
 pub use process::Process;
 pub use world::{Reported, WALL_AT_START};
 
-use crate::node::Node;
 use crate::proto::NodeBuilder;
+use crate::state_machine::node::Node;
 use crate::values::address::Url;
 use crate::values::config::Config;
 use crate::values::id::NodeId;
@@ -199,7 +199,7 @@ impl Sim {
         let machine = self.world.machine(name);
         self.world.set_seeds(machine, seeds);
         let mut node = self.world.fresh_node(machine, None);
-        node.local.hide_candidacy();
+        node.hide_candidacy();
         self.world.put(machine, Box::new(node));
     }
 

@@ -1,6 +1,6 @@
 //! Names, addresses, metadata and errors that the main types take and return.
 
-pub use crate::join::former::FormerMember;
+pub use crate::state_machine::join::former::FormerMember;
 #[cfg(feature = "tokio")]
 #[doc(inline)]
 pub use crate::tokio::Events;

@@ -14,6 +14,7 @@ pub(crate) mod id;
 pub(crate) mod identity;
 pub(crate) mod lease;
 pub(crate) mod legacy_texts;
+pub(crate) mod member_source;
 #[doc(hidden)]
 pub mod message;
 pub(crate) mod process_id;

@@ -1,12 +1,12 @@
 //! The rules of a driver, before it is created.
 
 use super::{Clock, Driver, Handle, Transport};
-use crate::election::Election;
-use crate::failure_detector::FailureDetector;
-use crate::join::former::FormerMember;
-use crate::merge::policy::MergePolicy;
 use crate::proto::{Node, NodeBuilder};
 use crate::selector::{BoundedAffinity, Selector};
+use crate::state_machine::election::Election;
+use crate::state_machine::failure_detector::FailureDetector;
+use crate::state_machine::join::former::FormerMember;
+use crate::state_machine::merge::policy::MergePolicy;
 use crate::values::config::Config;
 use crate::values::error::BuildError;
 use crate::values::identity::Identity;

@@ -1,10 +1,10 @@
 //! The rules of a node, before it is created.
 
-use crate::election::Election;
-use crate::failure_detector::FailureDetector;
-use crate::join::former::FormerMember;
-use crate::merge::policy::{Admission, MergePolicy};
-use crate::node;
+use crate::state_machine::election::Election;
+use crate::state_machine::failure_detector::FailureDetector;
+use crate::state_machine::join::former::FormerMember;
+use crate::state_machine::merge::policy::{Admission, MergePolicy};
+use crate::state_machine::node;
 use crate::values::config::Config;
 use crate::values::error::BuildError;
 use crate::values::identity::Identity;
@@ -101,8 +101,8 @@ impl NodeBuilder {
         // Only the time of day is left that can be invalid.
         let node = node::Node::new(self.config, self.me, now, wall, rng);
         let mut node = node.map_err(BuildError::Clock)?;
-        node.admission = self.admission;
-        node.detector.rule = self.detector;
+        node.set_admission(self.admission);
+        node.set_failure_detector(self.detector);
         if let Some(duration) = self.lease_duration {
             node.set_lease_duration(duration)
                 .map_err(BuildError::Config)?;

@@ -1,7 +1,7 @@
 //! The inputs and outputs of the state machine.
 
 use super::exchange::{Request, Response};
-use crate::node::RequestId;
+use crate::state_machine::node::RequestId;
 use crate::values::address::Url;
 use crate::values::error::Invalid;
 use crate::values::event::Event;

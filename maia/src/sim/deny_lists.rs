@@ -1,6 +1,6 @@
 //! The merge policies of simulated nodes: each machine has a list of names that it rejects.
 
-use crate::merge::policy::MergePolicy;
+use crate::state_machine::merge::policy::MergePolicy;
 use crate::values::view::Member;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

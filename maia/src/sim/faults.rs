@@ -19,8 +19,8 @@ impl Sim {
             return;
         };
         let mut members = node.present_as_former();
-        members.extend(node.join.former.members().cloned());
-        let stored = if node.local.has_left() {
+        members.extend(node.parts().join.former.members().cloned());
+        let stored = if node.parts().local.has_left() {
             (Vec::new(), members)
         } else {
             (members, Vec::new())
@@ -38,7 +38,7 @@ impl Sim {
         ) = (failure, dead);
         self.restart(name);
         let own = std::mem::replace(&mut self.world.config, usual);
-        let process = self.node(name).map(|node| node.local.process());
+        let process = self.node(name).map(|node| node.parts().local.process());
         if let (Some(id), Some(watch)) = (process, &mut self.world.watch) {
             watch.note_config(id, own);
         }

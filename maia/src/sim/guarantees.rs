@@ -4,8 +4,8 @@
 //! Each check has the assumptions that the documentation names, and is skipped while they do not hold.
 
 use super::world::{Machine, World};
-use crate::membership::member::MemberState;
-use crate::node::Node;
+use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::node::Node;
 use crate::values::id::NodeId;
 
 impl World {
@@ -19,7 +19,7 @@ impl World {
         let Some(node) = self.machines[place].node() else {
             return;
         };
-        let (id, term) = (node.local.process(), self.acting_term(place));
+        let (id, term) = (node.parts().local.process(), self.acting_term(place));
         let new_term = term.filter(|term| self.history.last_terms.get(&id) != Some(term));
         let violations = [
             self.ghost(node),
@@ -33,12 +33,12 @@ impl World {
             .extend(new_term.map(|term| (id.clone(), term)));
         let (seen, highest) = (
             history.seen.entry(id.clone()).or_default(),
-            node.highest_term.get(),
+            node.parts().highest_term.get(),
         );
         if seen.last().is_none_or(|(_, last)| *last < highest) {
             seen.push((self.now, highest));
         }
-        if node.local.has_left() {
+        if node.parts().local.has_left() {
             history.away.insert(id.clone(), self.now);
         }
         let id = id.node;
@@ -49,7 +49,7 @@ impl World {
 
     /// The term with which the node on this machine may act now.
     pub(super) fn acting_term(&self, place: usize) -> Option<u64> {
-        let lease = self.machines[place].node()?.campaign.lease?;
+        let lease = self.machines[place].node()?.parts().campaign.lease?;
         let is_valid = lease.is_valid_at(self.local(place), self.wall(place));
         is_valid.then(|| lease.term())
     }
@@ -83,15 +83,19 @@ impl World {
         let limit = config.dead_timeout + config.failure_timeout.max(7 * config.gossip_interval);
         let last_fault = history
             .last_fault
-            .max(history.away.get(&node.local.process()).copied());
+            .max(history.away.get(&node.parts().local.process()).copied());
         let is_recent = |at| self.now.since(at + config.failure_timeout) <= limit;
-        if node.local.has_left() || last_fault.is_some_and(is_recent) {
+        if node.parts().local.has_left() || last_fault.is_some_and(is_recent) {
             return None;
         }
-        node.table.present().map(MemberState::id).find_map(|id| {
-            let time = self.now.since(*history.ended.get(id)?);
-            (time > limit).then(|| format!("still lists {id}, {time:?} after its end"))
-        })
+        node.parts()
+            .table
+            .present()
+            .map(MemberState::id)
+            .find_map(|id| {
+                let time = self.now.since(*history.ended.get(id)?);
+                (time > limit).then(|| format!("still lists {id}, {time:?} after its end"))
+            })
     }
 
     /// With `expected_nodes`, no other node may act while `node` may.
@@ -107,8 +111,8 @@ impl World {
     fn fallen_term(&self, node: &Node, term: u64) -> Option<String> {
         let history = &self.history;
         let knows_more = |other: &&Node| {
-            !other.local.has_left()
-                && history.known_term(&other.local.process(), self.now) >= Some(term)
+            !other.parts().local.has_left()
+                && history.known_term(&other.parts().local.process(), self.now) >= Some(term)
         };
         let witnesses: Vec<&NodeId> = self.nodes().filter(knows_more).map(Node::id).collect();
         let is_calm = history
@@ -126,7 +130,7 @@ impl World {
     /// The setting of `node`, if it has one that is true, and no message was forged.
     fn expected_nodes(&self, node: &Node) -> Option<usize> {
         let holds = |expected: &usize| self.nodes().count() <= *expected;
-        let expected = node.config.expected_nodes.filter(holds);
+        let expected = node.parts().config.expected_nodes.filter(holds);
         expected.filter(|_| !self.history.may_be_forged)
     }
 

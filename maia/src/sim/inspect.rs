@@ -1,15 +1,12 @@
-//! Additional access to nodes for tests, benchmarks and the simulator.
+//! Additional access to messages and records for tests, benchmarks and the simulator.
 
-use crate::node::Node;
 use crate::proto::exchange::{Request, Response};
-use crate::values::id::NodeId;
 use crate::values::message::{MeshRequest as Message, ReceivedReply, RequestError, Sender};
 use crate::values::record::Record;
 use crate::values::rng::Rng;
-use crate::values::view::{Counters, Member};
+use crate::values::view::Member;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 impl Rng {
     /// True with this probability.
@@ -20,38 +17,6 @@ impl Rng {
     /// A new generator. Numbers drawn from it do not change those of this one.
     pub fn split(&mut self) -> Self {
         Self::from_seed(self.draw())
-    }
-}
-
-impl Node {
-    /// The leader that this node recognizes. Advisory: in a partition each side has its own.
-    pub fn leader(&self) -> Option<&NodeId> {
-        self.leadership.leader()
-    }
-
-    /// How much of its own sleep this node subtracted from the silence of others.
-    pub fn slept(&self) -> Duration {
-        self.detector.slept()
-    }
-
-    /// The number of entries in the membership table: all other nodes, including unverified and dead ones.
-    pub fn rows(&self) -> usize {
-        self.table.len()
-    }
-
-    /// The number of members that are part of the mesh, without this node: confirmed, and alive or suspect.
-    pub fn present(&self) -> usize {
-        self.table.present().count()
-    }
-
-    /// The number of tombstones.
-    pub fn remembered(&self) -> usize {
-        self.tombstones.entries.len()
-    }
-
-    /// What was rejected so far.
-    pub fn counters(&self) -> Counters {
-        self.counters
     }
 }
 

@@ -1,7 +1,7 @@
 //! A member that forges some of its messages.
 
 use super::process::Process;
-use crate::node::{Input, Node, Output};
+use crate::state_machine::node::{Input, Node, Output};
 use crate::values::address::Url;
 use crate::values::id::NodeId;
 use crate::values::message::{Digest, DigestReply};

@@ -5,8 +5,8 @@
 //! other, which [`Sim::must_become_whole`](super::Sim::must_become_whole) checks.
 
 use super::world::World;
-use crate::election::leadership::Mode;
-use crate::node::Node;
+use crate::state_machine::election::leadership::Mode;
+use crate::state_machine::node::Node;
 use crate::values::message::Status;
 use crate::values::process_id::ProcessId;
 use std::time::Duration;
@@ -100,17 +100,18 @@ impl World {
             || machine.busy_until > self.now;
         machine.node().filter(|node| {
             !is_held_up
-                && !node.local.has_left()
-                && !node.voter.abstains(self.local(place))
-                && node.leadership.mode == Mode::ByVotes
+                && !node.parts().local.has_left()
+                && !node.parts().voter.abstains(self.local(place))
+                && node.parts().leadership.mode == Mode::ByVotes
         })
     }
 
     fn are_connected(&self, one: usize, other: usize) -> bool {
         let sees = |by: usize, of: usize| {
             let (by, of) = (self.machines[by].node()?, self.machines[of].node()?);
-            let listed = ProcessId::of(by.table.get(of.id())?.stated());
-            by.status(of.id()).filter(|_| listed == of.local.process())
+            let listed = ProcessId::of(by.parts().table.get(of.id())?.stated());
+            by.status(of.id())
+                .filter(|_| listed == of.parts().local.process())
         };
         self.network.connects(one, other)
             && [sees(one, other), sees(other, one)] == [Some(Status::Alive); 2]

@@ -6,7 +6,7 @@
 
 use super::process::Process;
 use super::world::WALL_AT_START;
-use crate::node::{Input, Output, RequestId};
+use crate::state_machine::node::{Input, Output, RequestId};
 use crate::values::address::Url;
 use crate::values::error::Invalid;
 use crate::values::id::{MeshNames, Name, NodeId};

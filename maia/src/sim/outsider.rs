@@ -4,7 +4,7 @@ use super::liar::{mark_as_left, raise_heartbeat, raise_incarnation};
 use super::older;
 use super::process::Process;
 use super::world::WALL_AT_START;
-use crate::node::{Input, Output, RequestId};
+use crate::state_machine::node::{Input, Output, RequestId};
 use crate::values::address::Url;
 use crate::values::id::{MeshNames, NodeId};
 use crate::values::message::{Digest, LeaveTarget, MemberUpdate, MeshRequest, Sender, Status};

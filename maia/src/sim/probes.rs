@@ -3,7 +3,7 @@
 //! All times are on the clock that measures silence, unless they are an `Instant`.
 
 use super::snapshot::{MemberRow, Moment, is_probe};
-use crate::node::{Node, Output, RequestId};
+use crate::state_machine::node::{Node, Output, RequestId};
 use crate::values::address::Url;
 use crate::values::time::Instant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -43,13 +43,14 @@ impl ProbeLog {
     pub(super) fn note(&mut self, moment: &Moment, node: &Node, outputs: &[Output]) {
         let local = moment.local.since_start();
         let at = local.saturating_sub(node.slept());
-        if moment.late > LATE || moment.has_clock_jumped || node.local.has_left() {
+        if moment.late > LATE || moment.has_clock_jumped || node.parts().local.has_left() {
             self.resumed = moment.local;
             self.pauses.push_front(at);
             self.pauses.truncate(MANY_PAUSES);
         }
         // Other inputs before the tick can hide up to a round of the pause from the node.
-        let is_cut_short = moment.late > node.config.gossip_interval + Duration::from_secs(1);
+        let is_cut_short =
+            moment.late > node.parts().config.gossip_interval + Duration::from_secs(1);
         if is_cut_short {
             self.long_pause = (local.saturating_sub(moment.late + self.slept), at);
         }

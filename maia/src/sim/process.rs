@@ -1,6 +1,6 @@
 //! Processes that can run on a simulated machine.
 
-use crate::node::{Input, Node, Output};
+use crate::state_machine::node::{Input, Node, Output};
 use crate::values::id::NodeId;
 use crate::values::message::{Sender, Status};
 use crate::values::time::Instant;

@@ -1,7 +1,7 @@
 //! A snapshot of a node for checking the invariants. Only this file reads the state of a node for that.
 
-use crate::node::pending::Purpose;
-use crate::node::{Node, RequestId};
+use crate::state_machine::node::pending::Purpose;
+use crate::state_machine::node::{Node, RequestId};
 use crate::values::address::Url;
 use crate::values::id::NodeId;
 use crate::values::message::Status;
@@ -89,7 +89,7 @@ impl Snapshot {
 
 /// Whether the request `exchange` of `node` is a direct probe.
 pub(super) fn is_probe(node: &Node, exchange: RequestId) -> bool {
-    let request = node.pending.get(exchange);
+    let request = node.parts().pending.get(exchange);
     request.is_some_and(|request| matches!(request.purpose, Purpose::Probe(_)))
 }
 

@@ -4,8 +4,8 @@ use super::lies::Lies;
 use super::probes::ProbeLog;
 use super::routing;
 use super::snapshot::{MemberRow, Moment, Snapshot};
-use crate::failure_detector::Timeouts;
-use crate::node::{Node, Output};
+use crate::state_machine::failure_detector::Timeouts;
+use crate::state_machine::node::{Node, Output};
 use crate::values::address::Url;
 use crate::values::config::Config;
 use crate::values::event::Event;
@@ -104,7 +104,7 @@ impl Watch {
         self.check_own_status(moment, node, &snapshot, outputs);
         let mut observer = self
             .observers
-            .remove(&node.local.process())
+            .remove(&node.parts().local.process())
             .unwrap_or_default();
         observer.probes.note(moment, node, outputs);
         if snapshot.has_left {
@@ -120,7 +120,8 @@ impl Watch {
             self.check_limits(moment, node, &snapshot, &observer.rows);
             self.check_routing(moment, node, &snapshot);
         }
-        self.observers.insert(node.local.process(), observer);
+        self.observers
+            .insert(node.parts().local.process(), observer);
     }
 
     /// Checks the number of requests that `node` has not answered, and of its own requests in flight.
@@ -141,7 +142,7 @@ impl Watch {
 
     fn config_of(&self, node: &Node) -> &Config {
         self.own_configs
-            .get(&node.local.process())
+            .get(&node.parts().local.process())
             .unwrap_or(&self.config)
     }
 
@@ -340,7 +341,7 @@ impl Watch {
 
     /// A detector of the program may shorten the timeouts of the settings.
     fn shortest_timeouts(&self, node: &Node) -> Timeouts {
-        match node.detector.rule {
+        match node.parts().detector.rule {
             Some(_) => Timeouts::shortest(self.config_of(node)),
             None => Timeouts::configured(self.config_of(node)),
         }
@@ -375,7 +376,7 @@ impl Watch {
     ) {
         let config = self.config_of(node);
         let mut timeouts = Timeouts::configured(config);
-        if let Some(member) = node.table.get(&row.id) {
+        if let Some(member) = node.parts().table.get(&row.id) {
             timeouts = timeouts.for_interval_of(member.stated(), config);
         }
         let most = timeouts.suspect + PROBE_TIME + moment.overdue;

@@ -2,7 +2,7 @@
 
 use super::Sim;
 use super::world::Machine;
-use crate::node::Node;
+use crate::state_machine::node::Node;
 use crate::values::message::Status;
 use std::time::Duration;
 

@@ -8,9 +8,9 @@ use super::process::Process;
 use super::replay::Past;
 use super::snapshot::Moment;
 use super::watch::Watch;
-use crate::join::former::FormerMember;
-use crate::node::{Input, Node, Output, RequestId};
 use crate::proto::NodeBuilder;
+use crate::state_machine::join::former::FormerMember;
+use crate::state_machine::node::{Input, Node, Output, RequestId};
 use crate::values::address::{Host, Url};
 use crate::values::config::Config;
 use crate::values::event::Event;
@@ -360,7 +360,7 @@ impl World {
         if self.processes_with(&process.id()) == 0 {
             self.history.ended.insert(process.id(), self.now);
         }
-        if let Some(ended) = process.as_node().map(|node| node.local.process()) {
+        if let Some(ended) = process.as_node().map(|node| node.parts().local.process()) {
             self.history.note_end(&ended);
             if let Some(watch) = &mut self.watch {
                 watch.note_end(&ended);

@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 /// Size of a message without its records: HTTP headers, the JSON around the list, and the hashes of up to
-/// [`MAX_WANTED`](crate::merge::MAX_WANTED) requested records.
+/// [`MAX_WANTED`](crate::state_machine::merge::MAX_WANTED) requested records.
 pub(crate) const ENVELOPE_BYTES: usize = 8 * 1_024;
 
 /// The shortest lease that a program can choose. Timers of a millisecond cannot renew a shorter one evenly.

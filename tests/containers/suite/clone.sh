@@ -118,7 +118,7 @@ make_base_image() {
     install /dev/stdin "$root/bin/cargo" <<'END'
 #!/bin/sh
 if [ "$1" != build ]; then exec /real/cargo "$@"; fi
-if [ -e maia/src/node.rs ]; then echo 'compiled: sources'; else echo 'compiled: dependencies'; fi
+if [ -e maia/src/state_machine/node.rs ]; then echo 'compiled: sources'; else echo 'compiled: dependencies'; fi
 install -D /real/astromeshd target/any/release/astromeshd
 END
     # The mark keeps the cache of an earlier run out.

@@ -50,7 +50,7 @@ impl Chaos {
             let is_right = |name: &String| {
                 let is_rejected = sim
                     .node(name)
-                    .is_some_and(|node| node.rejections.is_unanimous);
+                    .is_some_and(|node| node.parts().rejections.is_unanimous);
                 if is_ban && *name == target {
                     is_rejected && leaders.iter().all(|(leader, _)| leader != name)
                 } else {

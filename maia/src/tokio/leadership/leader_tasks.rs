@@ -6,7 +6,7 @@
 //! A member that has left publishes nothing more, so it ends its tasks before it leaves.
 
 use crate::driver::Handle;
-use crate::election::term;
+use crate::state_machine::election::term;
 use crate::values::identity::{Command, Metadata};
 use crate::values::view::{Member, Status};
 use std::time::Duration;
