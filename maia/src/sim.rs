@@ -27,7 +27,7 @@ mod faults;
 mod guarantees;
 mod history;
 #[cfg(feature = "tokio")]
-pub mod hosts;
+pub use crate::runtimes::hosts;
 mod inspect;
 mod liar;
 mod lies;

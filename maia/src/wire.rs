@@ -1,7 +1,7 @@
 //! Requests and responses between nodes as HTTP carries them, under `/v1/mesh` (feature `wire`).
 //!
 //! A [`Transport`](crate::Transport) sends [`Request::to_http`] and passes what comes back to [`Request::read_response`]. A
-//! server passes each request at an [`Endpoint`] to [`Handle::answer_http`]. An event loop around
+//! server passes each request at an [`Endpoint`] to [`Handle::answer_http`](crate::Handle::answer_http). An event loop around
 //! [`proto`](crate::proto) uses [`IncomingRequest::from_http`] and [`OutgoingResponse::to_http`] instead.
 
 #[doc(hidden)]
@@ -9,7 +9,6 @@ pub mod codec;
 mod digest;
 mod values;
 
-use crate::driver::Handle;
 use crate::proto::exchange::{Request, Response};
 use crate::proto::{IncomingRequest, OutgoingResponse};
 use crate::values::address::Url;
@@ -116,26 +115,8 @@ impl Request {
     }
 }
 
-impl Handle {
-    /// Answers the request that `peer` sent to `endpoint`. `None` if the driver has ended.
-    ///
-    /// `is_local` says whether the request comes from a program on this machine: only such a program can make the node leave
-    /// the mesh or join it again. An invalid request is answered with status 400.
-    pub async fn answer_http(
-        &self,
-        endpoint: Endpoint,
-        peer: impl Into<Peer>,
-        is_local: bool,
-        headers: &HeaderMap,
-        body: &[u8],
-    ) -> Option<http::Response<Vec<u8>>> {
-        let request = IncomingRequest::from_http(endpoint, peer, is_local, headers, body);
-        Some(self.respond(request).await?.to_http())
-    }
-}
-
 impl IncomingRequest {
-    /// Reads the request that `peer` sent to `endpoint`. The parameters are those of [`Handle::answer_http`]. The node responds to an
+    /// Reads the request that `peer` sent to `endpoint`. The parameters are those of [`Handle::answer_http`](crate::Handle::answer_http). The node responds to an
     /// invalid request with status 400.
     pub fn from_http(
         endpoint: Endpoint,

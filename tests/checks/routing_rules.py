@@ -19,7 +19,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / "target/routing-rules"
-MODELS, SELECTOR = "astromesh-core/models/src/", "maia/src/selector/"
+MODELS, SELECTOR = "astromesh-core/models/src/", "maia/src/load_balancing/selector/"
 
 # rule, file, expression, what stands there without the rule
 RULES = [

@@ -1,6 +1,6 @@
 //! Checks that requests are sent only to members that take them.
 
-use crate::selector::{RoutingTable, Trust};
+use crate::load_balancing::selector::{RoutingTable, Trust};
 use crate::values::id::{Label, NodeId};
 use crate::values::message::Status;
 use crate::values::view::{Capability, Member, View};

@@ -81,7 +81,7 @@ pub struct Member {
     /// no confirmed one can run them. [`verified`](Self::verified) is stricter.
     pub confirmed: bool,
     /// Whether the member has answered this node at its [`url`](Self::url). If not, another node may have invented it:
-    /// call [`Handle::verify`](crate::driver::Handle::verify) before you send it confidential data.
+    /// call [`Handle::verify`](crate::runtimes::driver::Handle::verify) before you send it confidential data.
     pub verified: bool,
     /// Whether requests to the member fail, from this node and from the members that probed it. Until one succeeds, it is
     /// chosen only if no other member is left. That also holds while its [`MergePolicy`](crate::MergePolicy) rejects this node.

@@ -1,6 +1,0 @@
-//! Chooses members for requests that you send yourself, with another HTTP client or protocol.
-//!
-//! For HTTP and gRPC on tokio, use `Client`, which also has a timeout and retries.
-
-pub use crate::balancer::Balancer;
-pub use crate::choice::{Choice, Choices};
