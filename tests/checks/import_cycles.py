@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
-"""Fails if files of a package import each other in a circle.
+"""Fails if files of a package import each other in a circle, or if a layer of the library imports a higher one.
 
 Files without circular imports are easier to understand and to change. Cargo rejects circles between packages; this script
 checks the files inside them. Tests, `mod` declarations and re-exports do not count. A file that imports a re-exported item
 depends on the file that defines it, and also on the module through which it imports the item, unless it is a part of that module.
 
 In the packages of LAYERED, the top-level modules with all their files must not import each other in a circle either.
-The items that a `lib.rs` defines count only in the packages of ROOT_COUNTS.
+The items that a `lib.rs` defines count only in the packages of ROOT_COUNTS. In the library, a top-level module may use only those
+of a lower row of LIBRARY_LAYERS.
 
     tests/checks/import_cycles.py
 """
@@ -17,7 +18,17 @@ import sys
 from pathlib import Path
 
 LAYERED = [Path(f"astromesh-core/{package}/src") for package in ("agents", "mesh", "models", "router")]
-ROOT_COUNTS = [Path("astromesh-core/router/src")]
+LIBRARY = Path("maia/src")
+ROOT_COUNTS = [Path("astromesh-core/router/src"), LIBRARY]
+
+LIBRARY_LAYERS = [
+    ["values"],
+    ["state_machine", "load_balancing", "key", "jobs"],
+    ["proto", "store"],
+    ["wire"],
+    ["runtimes"],
+    ["exports", "sim"],
+]
 
 TEST_MODULE = re.compile(r"#\[cfg\(test\)\]\s*(?:pub(?:\([^)]*\))? )?mod \w+ \{.*?^\}", re.S | re.M)
 COMMENT = re.compile(r"//.*")
@@ -75,9 +86,13 @@ def imports(source: Path) -> dict[tuple[str, ...], set[tuple[str, ...]]]:
 
     def defined_in(path: tuple[str, ...]) -> tuple[str, ...] | None:
         seen = set()
-        while path in reexports and path not in seen:
+        while path not in seen:
             seen.add(path)
-            path = reexports[path]
+            # A module can be re-exported too, so each beginning of the path counts.
+            for end in range(1, len(path) + 1):
+                if path[:end] in reexports and path[:end] not in files:
+                    path = reexports[path[:end]] + path[end:]
+                    break
         return named_in(path)
 
     def named_in(path: tuple[str, ...]) -> tuple[str, ...] | None:
@@ -121,6 +136,24 @@ def between_top_level_modules(edges: dict) -> dict:
     return joined
 
 
+def layer_problems(edges: dict) -> list[str]:
+    """The imports of the library that do not lead to a lower layer."""
+    heights = {name: height for height, names in enumerate(LIBRARY_LAYERS) for name in names}
+    problems = []
+    for module, targets in sorted(edges.items()):
+        if not module or module[-1] == "tests":
+            continue
+        if module[0] not in heights:
+            problems.append(f"{name_of(module)} is in no layer; move it into one, or add it to LIBRARY_LAYERS")
+            continue
+        for target in sorted(targets):
+            if not target:
+                problems.append(f"{name_of(module)} uses an item that lib.rs exports by a glob; import it by the path of its file")
+            elif target[0] != module[0] and heights.get(target[0], 0) >= heights[module[0]]:
+                problems.append(f"{name_of(module)} uses {name_of(target)}, which is not in a lower layer")
+    return problems
+
+
 def main() -> int:
     listed = subprocess.run(["git", "ls-files", "*Cargo.toml"], check=True, capture_output=True, text=True).stdout.split()
     count = 0
@@ -137,8 +170,11 @@ def main() -> int:
                 for module in circle:
                     targets = ", ".join(name_of(target) for target in sorted(graph[module] & set(circle)))
                     print(f"  {name_of(module)} uses {targets}", file=sys.stderr)
-    print(f"{count} circles")
-    return min(count, 1)
+    problems = layer_problems(imports(LIBRARY))
+    for problem in problems:
+        print(f"{LIBRARY}: {problem}", file=sys.stderr)
+    print(f"{count} circles, {len(problems)} imports against the layers")
+    return min(count + len(problems), 1)
 
 
 if __name__ == "__main__":
