@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 const WIDTH: usize = 120;
 
 const SETTINGS: &str = include_str!("../src/config/settings.rs");
+const MESH: &str = include_str!("../src/config/settings/mesh.rs");
+const LOG: &str = include_str!("../src/config/settings/logging.rs");
 const PROVIDERS: &str = include_str!("../src/config/settings/providers.rs");
 const CERTIFICATE: &str = include_str!("../src/config/settings/certificate.rs");
 const CHANNELS: &str = include_str!("../src/config/settings/channels.rs");
@@ -28,7 +30,7 @@ const RUNTIME_SECTIONS: [(&str, &str, &str); 15] = [
     ("spec.api", SETTINGS, "struct Api"),
     ("spec.api.tls", CERTIFICATE, "struct CertificateFiles"),
     ("spec.services", SETTINGS, "enum Service"),
-    ("spec.mesh", SETTINGS, "struct MeshSection"),
+    ("spec.mesh", MESH, "struct MeshSection"),
     ("spec.providers", PROVIDERS, "struct ProviderSection"),
     ("spec.models", SETTINGS, "struct ModelSettings"),
     ("spec.peers", SETTINGS, "struct StaticPeer"),
@@ -40,7 +42,7 @@ const RUNTIME_SECTIONS: [(&str, &str, &str); 15] = [
         "struct CallbackSettings",
     ),
     ("spec.defaults", SETTINGS, "struct Defaults"),
-    ("spec.log", SETTINGS, "struct LogSection"),
+    ("spec.log", LOG, "struct LogSection"),
     // Limits that no message names are left out of the reference. They keep working.
     ("spec.limits", LIMITS, LIMITS_MACRO),
     ("spec.defaults.orchestration", AGENT, "struct Orchestration"),

@@ -1,7 +1,7 @@
 //! The settings of a node. A flag overrides a variable, a variable overrides the file, the file overrides the default.
 //!
 //! `layers` finds the layers, `config_file` merges them, and [`Settings::load`] checks the result.
-//! The structs here and their `Default` are the only list of settings and defaults. `docs/runtime.yaml` repeats the comments of their
+//! The structs of the sections and their `Default` are the only list of settings and defaults. `docs/runtime.yaml` repeats the comments of their
 //! fields for users: `tests/reference.rs` checks that, and `UPDATE_DOCS=1 cargo test reference` writes them there.
 //!
 //! ```
@@ -24,12 +24,15 @@ mod key;
 mod layers;
 mod limits;
 mod local_api;
+mod logging;
 mod memory;
 mod memory_share;
+mod mesh;
 mod own_folder;
 mod profile;
 mod providers;
 pub(crate) mod secrets;
+mod seeds_file;
 mod service_access;
 mod service_record;
 mod source_files;
@@ -46,7 +49,9 @@ pub use key::{MeshKey, PlainNodes};
 pub use layers::{Environment, Flags, Origin};
 pub use limits::HttpLimits;
 pub use local_api::LocalApi;
+pub use logging::{Log, LogFormat};
 pub use memory::SessionStoreSettings;
+pub use mesh::MeshSettings;
 pub use own_folder::{
     STOP_REQUEST, is_of_package, lock_folder, node_folder, node_folder_name, record_for_services,
     service_folder,
@@ -56,32 +61,26 @@ pub use service_access::{return_files_to_service, sudo_advice};
 pub use service_record::ServiceRecord;
 
 use crate::config::agent::Orchestration;
-use crate::config::config_file::{ConfigFile, FileContent, optional_duration, text};
+use crate::config::config_file::{ConfigFile, FileContent, text};
 use crate::config::error::ConfigError;
-use crate::text::suggest::quote;
-use crate::text::text_file;
-use address::{listen_address, node_url, optional_node_url};
+use address::{listen_address, node_url};
 use bytesize::ByteSize;
-use failure_detection::Preset;
 use hyper::Uri;
-use log::LevelFilter;
-use maia::Config;
-use maia::Invalid;
-use maia::{Host, Url};
-use maia::{Label, MeshNames, Name};
+use logging::{LogSection, log_settings};
+use maia::Url;
+use maia::{Label, Name};
 use memory::MemorySection;
+use mesh::{MeshSection, bind_host, mesh};
 use providers::ProviderSection;
 use serde::{Deserialize, Deserializer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::fs::File;
 use std::io::Read;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::num::NonZeroU16;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::thread::available_parallelism;
-use std::time::Duration;
 
 /// The warning of a node whose key is revoked.
 const REMOVED: &str = "this machine is in no mesh any more, because its key is revoked: astromeshctl mesh invite on another machine shows a code for astromeshd --join";
@@ -315,146 +314,6 @@ impl Default for Defaults {
             echo: true,
         }
     }
-}
-
-/// How a node takes part in a mesh.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MeshSettings {
-    /// The settings of the protocol, which passed [`Config::check`]. Its seeds are empty until those below are resolved.
-    pub config: Config,
-    /// The rule that says when a silent member is dead.
-    pub failure_detector: FailureDetectorKind,
-    /// The lease that the node asks for as the leader, which passed [`Config::check_lease_duration`].
-    pub lease_duration: Option<Duration>,
-    /// Where the node finds the mesh when it joins.
-    pub seeds: Vec<Seed>,
-    /// Where the node keeps the addresses of the members. `seeds` has those that were in this file.
-    pub seeds_file: Option<PathBuf>,
-    /// Those of `seeds` that are only in that file.
-    pub stored_seeds: Vec<Url>,
-    /// Whether the node looks for missing members in its own networks.
-    pub find_members: bool,
-    /// The DNS servers for the names of seeds. Empty: those of the system.
-    pub name_servers: Vec<SocketAddr>,
-    /// The URL that other nodes are told. `None`: the node finds it out.
-    pub advertise: Option<Url>,
-    /// After how much time without use the node lets its machine sleep. `None` by default: never.
-    pub sleep_after: Option<Duration>,
-    /// The host in `spec.mesh.bind` of older files. The node does not listen on it, but may advertise it.
-    pub bind_host: Option<Host>,
-    /// Whether the protocol runs on a thread of its own. Only tests turn this off, to run a node on their paused clock.
-    pub own_thread: bool,
-}
-
-impl MeshSettings {
-    /// The seeds that the operator has named.
-    pub fn configured_seeds(&self) -> impl Iterator<Item = &Seed> {
-        let is_stored =
-            |seed: &&Seed| matches!(seed, Seed::Place(url) if self.stored_seeds.contains(url));
-        self.seeds.iter().filter(move |seed| !is_stored(seed))
-    }
-}
-
-/// `spec.mesh`. [`Config`] has the defaults.
-#[derive(Default, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(default, deny_unknown_fields)]
-struct MeshSection {
-    /// Whether the node joins a mesh. Off by default.
-    enabled: bool,
-    /// Nodes with different names reject each other. To rename a running mesh, restart its nodes with both names ("default,prod"),
-    /// and then with the new one.
-    #[serde(deserialize_with = "text")]
-    #[cfg_attr(feature = "schema", schemars(with = "String"))]
-    name: MeshNames,
-    /// The name that people see. The host name by default.
-    node_name: String,
-    // In older files. The port must be that of `spec.api`.
-    bind: Option<String>,
-    /// The address at which other nodes call this one. By default the node finds it out.
-    #[serde(deserialize_with = "optional_node_url")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
-    advertise: Option<Url>,
-    /// Any nodes of the mesh, through which this one joins: http://host:port, or srv://name for SRV records. None by default.
-    seeds: Vec<String>,
-    /// A file in which the node keeps the addresses of up to 64 members, also of those that are off. When it starts, these are seeds,
-    /// too. `mesh leave` empties the file. A file with other text and no address is left alone. None by default.
-    seeds_file: Option<PathBuf>,
-    /// Whether the node looks in its own networks for members that are missing, because they may have new addresses. This needs a key. By
-    /// default, a node with a `seeds_file` looks.
-    find_members: Option<bool>,
-    /// DNS servers for the names in `seeds`, which must be complete. Those of the system by default.
-    name_servers: Vec<String>,
-    // Only nodes of release 0.40 get these heartbeats.
-    #[serde(deserialize_with = "optional_duration")]
-    heartbeat_interval: Option<Duration>,
-    /// The timeouts for failures, unless they are set below: standard (15 and 30 s), or quick (6 and 12 s) for up to some hundred nodes
-    /// in one data center.
-    preset: Preset,
-    /// With fixed, each silent member gets the whole `dead_timeout`. With fast_fail, a member whose port refuses connections is dead 3 s
-    /// after `failure_timeout`.
-    failure_detector: FailureDetectorKind,
-    /// Time between two gossip rounds. To detect failures after 6 s, use 0.5 here, and 3 and 6 for the next two.
-    #[serde(deserialize_with = "optional_duration")]
-    gossip_interval: Option<Duration>,
-    /// Silence after which a member is suspect: at least three intervals. Use the same times on all nodes.
-    #[serde(deserialize_with = "optional_duration")]
-    failure_timeout: Option<Duration>,
-    /// Silence after which a member is dead.
-    #[serde(deserialize_with = "optional_duration")]
-    dead_timeout: Option<Duration>,
-    /// Members that a node contacts in a round.
-    gossip_fanout: Option<u16>,
-    /// How long a node must be up before it replaces the leader.
-    #[serde(deserialize_with = "optional_duration")]
-    stable_after: Option<Duration>,
-    /// The machine sleeps if nobody has used it for so long, at least a minute. This needs Linux with systemd. Never by default.
-    #[serde(deserialize_with = "optional_duration")]
-    sleep_after: Option<Duration>,
-    /// With this number, there is a leader only while more than half of so many nodes are alive. None by default.
-    expected_nodes: Option<u16>,
-    /// With `expected_nodes`, a failed leader is replaced after about this time: 0.1 to 15 s. The leader calls each node ten times in
-    /// it. By default, it is `failure_timeout`, and 15 s at most.
-    #[serde(deserialize_with = "optional_duration")]
-    lease_duration: Option<Duration>,
-}
-
-/// The log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Log {
-    /// The level for all targets that have none of their own. `info` by default.
-    pub level: LevelFilter,
-    /// Levels for targets and the modules below them.
-    pub targets: Vec<(String, LevelFilter)>,
-    /// Whether each request for an agent or a model is logged, whatever the level.
-    pub requests: bool,
-    /// The format of a line.
-    pub format: LogFormat,
-}
-
-/// The format of the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// Text for people.
-    #[default]
-    Text,
-    /// One JSON object a line.
-    Json,
-}
-
-/// `spec.log`
-#[derive(Debug, Default, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(default, deny_unknown_fields)]
-struct LogSection {
-    /// error, warn, info, debug, trace or off; target=level; or several with commas between. SIGHUP reads it again.
-    level: Option<String>,
-    /// Whether each request for an agent or a model is logged.
-    requests: bool,
-    /// text, or json with one object a line.
-    format: LogFormat,
 }
 
 /// The `spec` of `runtime.yaml`.
@@ -709,186 +568,4 @@ fn api(mut api: Api, file: &ConfigFile) -> Result<Api, ConfigError> {
     api.hosts = file.parse_list("spec.api.hosts", &api.hosts, address::host_name)?;
     api.origins = file.parse_list("spec.api.origins", &api.origins, address::web_origin)?;
     Ok(api)
-}
-
-/// Reads `spec.mesh.bind`. Older files have the port there too; a variable or a flag overrides both.
-fn bind_host(
-    bind: Option<&str>,
-    port: u16,
-    file: &ConfigFile,
-) -> Result<Option<Host>, ConfigError> {
-    let Some(bind) = bind else { return Ok(None) };
-    let url = Url::lenient(bind).or_else(|_| Url::lenient(&format!("{bind}:{port}")));
-    let url = url.map_err(|_| file.error("spec.mesh.bind", "expected host:port"))?;
-    if url.port() != port && file.overridden_by("spec.api.port").is_none() {
-        let reason = format!("spec.api.port is {port}; remove this key");
-        return Err(file.error("spec.mesh.bind", reason));
-    }
-    Ok(Some(url.host().clone()))
-}
-
-/// The seeds in a `seeds_file`. `None` if it may hold something else, such as a key.
-fn read_seeds_file(path: &Path) -> Option<Vec<Seed>> {
-    if !path.is_file() {
-        return Some(Vec::new());
-    }
-    // A power failure can leave zeros in place of the text, or only its beginning.
-    let Ok(text) = text_file::read(path) else {
-        return begins_with_zeros(path).then(Vec::new);
-    };
-    let seeds: Vec<Seed> = text
-        .lines()
-        .filter_map(|line| Seed::new(line).ok())
-        .collect();
-    let may_be_of_list = |line: &str| {
-        line.starts_with('#') || line.starts_with("http://") || "http://".starts_with(line)
-    };
-    let is_list = !seeds.is_empty() || text.lines().map(str::trim).all(may_be_of_list);
-    (is_list || begins_with_zeros(path)).then_some(seeds)
-}
-
-fn begins_with_zeros(path: &Path) -> bool {
-    let mut first = [0; 2];
-    let read = File::open(path).and_then(|mut file| file.read_exact(&mut first));
-    read.is_ok() && first == [0, 0]
-}
-
-fn mesh(
-    mut set: MeshSection,
-    limits: &HttpLimits,
-    file: &ConfigFile,
-    warnings: &mut Vec<String>,
-) -> Result<Option<MeshSettings>, ConfigError> {
-    let mut seeds = file.parse_list("spec.mesh.seeds", &set.seeds, Seed::new)?;
-    let find_members = set.find_members.unwrap_or(set.seeds_file.is_some());
-    let known = set.seeds_file.as_deref().and_then(read_seeds_file);
-    if known.is_none()
-        && let Some(path) = set.seeds_file.take()
-    {
-        warnings.push(format!(
-            "spec.mesh.seeds_file is ignored, because {} is no readable list of addresses, and the node would replace it: name another file, or empty this one",
-            path.display()
-        ));
-    }
-    let mut stored_seeds = Vec::new();
-    for seed in known.unwrap_or_default() {
-        if !seeds.contains(&seed) {
-            if let Seed::Place(url) = &seed {
-                stored_seeds.push(url.clone());
-            }
-            seeds.push(seed);
-        }
-    }
-    let name_servers = &set.name_servers;
-    let name_servers =
-        file.parse_list("spec.mesh.name_servers", name_servers, address::name_server)?;
-    if !set.enabled {
-        return Ok(None);
-    }
-    let usual = set.preset.config();
-    let config = Config {
-        mesh: set.name,
-        gossip_interval: set.gossip_interval.unwrap_or(usual.gossip_interval),
-        gossip_fanout: set.gossip_fanout.map_or(usual.gossip_fanout, usize::from),
-        heartbeat_interval: set.heartbeat_interval.unwrap_or(usual.heartbeat_interval),
-        failure_timeout: set.failure_timeout.unwrap_or(usual.failure_timeout),
-        dead_timeout: set.dead_timeout.unwrap_or(usual.dead_timeout),
-        stable_after: set.stable_after.unwrap_or(usual.stable_after),
-        expected_nodes: set.expected_nodes.map(usize::from),
-        exchange_timeout: limits.exchange_timeout,
-        limits: limits.of_mesh(),
-        ..usual
-    };
-    let lease = set.lease_duration;
-    let check_lease = |()| lease.map_or(Ok(()), |lease| config.check_lease_duration(lease));
-    config.check().and_then(check_lease).map_err(|error| {
-        let section = match error.field() {
-            "exchange_timeout" => "spec.limits.",
-            field if field.starts_with("limits.") => "spec.",
-            _ => "spec.mesh.",
-        };
-        let is_of_preset = match error.field() {
-            "failure_timeout" => set.failure_timeout.is_none(),
-            "dead_timeout" => set.dead_timeout.is_none(),
-            _ => false,
-        };
-        let (field, reason) = (error.field(), error.reason());
-        let reason = match set.preset {
-            Preset::Quick if is_of_preset => {
-                format!("{reason}; that value comes from the preset quick, so set {field} too")
-            }
-            _ => reason.to_owned(),
-        };
-        file.error(&format!("{section}{field}"), reason)
-    })?;
-    if let Some(url) = &set.advertise
-        && !url.may_be_called_from(url)
-    {
-        let reason = "expected an address that other nodes accept";
-        return Err(file.error("spec.mesh.advertise", reason));
-    }
-    // A time in minutes without its unit would let the machine sleep before anybody can correct it.
-    if set
-        .sleep_after
-        .is_some_and(|time| time < Duration::from_secs(60))
-    {
-        return Err(file.error("spec.mesh.sleep_after", "expected at least 1m"));
-    }
-    Ok(Some(MeshSettings {
-        config,
-        failure_detector: set.failure_detector,
-        lease_duration: set.lease_duration,
-        seeds,
-        find_members,
-        seeds_file: set.seeds_file,
-        stored_seeds,
-        name_servers,
-        advertise: set.advertise,
-        sleep_after: set.sleep_after,
-        bind_host: None,
-        own_thread: true,
-    }))
-}
-
-fn log_settings(section: &LogSection, file: &ConfigFile) -> Result<Log, ConfigError> {
-    let mut log = Log {
-        level: LevelFilter::Info,
-        targets: Vec::new(),
-        requests: section.requests,
-        format: section.format,
-    };
-    let levels = log.set_levels(section.level.as_deref().unwrap_or_default());
-    levels.map_err(|error| file.error("spec.log.level", error.reason()))?;
-    Ok(log)
-}
-
-impl Log {
-    /// Sets the levels as `--log-level` does: a level, `target=level`, or several with commas between. Without a level for
-    /// all targets, that is `info`.
-    ///
-    /// # Errors
-    /// Names the part that is wrong.
-    pub fn set_levels(&mut self, levels: &str) -> Result<(), Invalid> {
-        let (mut all, mut targets) = (LevelFilter::Info, Vec::new());
-        for part in levels.split(',').filter(|part| !part.trim().is_empty()) {
-            let (target, level) = part.split_once('=').unwrap_or(("", part));
-            let level = level.trim().parse().map_err(|_| {
-                let expected = "expected error, warn, info, debug, trace or off, or target=level";
-                Invalid::new("level", format!("{expected}, found {}", quote(part)))
-            })?;
-            match target.trim() {
-                "" => all = level,
-                target => targets.push((target.to_owned(), level)),
-            }
-        }
-        (self.level, self.targets) = (all, targets);
-        Ok(())
-    }
-
-    /// Returns the levels as [`Log::set_levels`] accepts them.
-    pub fn levels(&self) -> String {
-        let targets = self.targets.iter();
-        let targets = targets.map(|(target, level)| format!(",{target}={level}"));
-        format!("{}{}", self.level, targets.collect::<String>()).to_lowercase()
-    }
 }
