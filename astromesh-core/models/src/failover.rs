@@ -4,71 +4,45 @@
 mod continuing_request;
 mod history;
 mod media;
+mod search;
 mod sent_answer;
 
 use crate::answer::events::body_of;
 use crate::call::ModelCall;
-use crate::endpoint::error_response::error_message;
-use crate::fit::ServerFit;
-use crate::names::NameMatch;
-use crate::request::Wanted;
 use crate::request::token_limits::lowest_limit;
-use crate::{ApiFormat, ModelRequest, Models};
+use crate::{ModelRequest, Models};
 use astromesh_core::api::AttemptOutcome;
-use astromesh_core::api::{
-    CONTINUES_HEADER, INFERENCE_NODE_HEADER, PROVIDER_HEADER, TOKENS_BEFORE_HEADER,
-};
+use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::{Response, is_stream};
-use astromesh_core::http::{Body, BoxError, empty, read_bounded};
+use astromesh_core::http::{Body, BoxError};
 use astromesh_core::json_object::JsonObject;
 use astromesh_core::model_api::SentText;
 use astromesh_core::model_api::answer_outcome::{AnswerOutcome, Objection};
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::server_error::ErrorSubject;
-use astromesh_core::text::excerpt;
 use astromesh_router::{
     BudgetExemption, LostNode, Routed, RunFailure, StreamBreak, StreamWatch, log_decision,
 };
 use futures_util::stream;
 use history::Failovers;
-use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{CONTENT_LENGTH, HeaderMap};
+use search::source;
 use sent_answer::{Passed, SentAnswer};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
-
-/// How long another server is looked for. The only one may start again meanwhile.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// The pauses between two looks. They double.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-
-/// After such a time, the others know which models a node has that has started again.
-const LISTING: Duration = Duration::from_secs(1);
-
-/// How long the server of a broken answer still counts as busy with it. By then the request for the rest has chosen its first server.
-const BUSY_AFTER_BREAK: Duration = Duration::from_secs(1);
+use tokio::time::Instant;
 
 /// Proxies and hosted services end a silent stream after this time or later. nginx does that after 60 s by default.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Why nobody is asked for a while.
-const TOO_MANY: &str = "too many requests are being repeated";
 
 /// Why an answer cannot go on whose request was dropped.
 const NO_MEMORY: &str = "this node had no memory to keep the request (limits.all_bodies_bytes)";
 
 /// Why a stream without text does not begin again.
 const TIMED_OUT: &str = "a request is not repeated after a timeout or a long silence";
-
-/// The longest error that is read for its reason.
-const MAX_ERROR_BYTES: usize = 64 * 1_024;
 
 /// How often an answer goes on after the context of its server was full. After one overflow, a node makes its requests wait for room.
 const MAX_OVERFLOWS: usize = 8;
@@ -176,17 +150,6 @@ fn begin_rest(sent: &mut SentAnswer, headers: &HeaderMap) {
     sent.begin_rest(headers.contains_key(CONTINUES_HEADER), tokens);
 }
 
-/// The server that answers: `inf-1/ollama`.
-fn source(headers: &HeaderMap) -> String {
-    let name = |header| headers.get(header).and_then(|name| name.to_str().ok());
-    let names = [name(INFERENCE_NODE_HEADER), name(PROVIDER_HEADER)];
-    let names: Vec<_> = names.into_iter().flatten().collect();
-    match names.is_empty() {
-        true => "its server".to_owned(),
-        false => names.join("/"),
-    }
-}
-
 /// Whether a stream that fails with this `frame` after a `silence` may have reached a time limit. Another node or a proxy only closes
 /// the connection at its limit, so the silence has to tell. The network can make it look a little shorter here.
 fn is_timeout(
@@ -243,52 +206,6 @@ enum Ending {
     Failed(Bytes),
 }
 
-/// The search for a server that continues an answer.
-struct Search {
-    start: Instant,
-    timeout: Duration,
-    /// How long until the next look.
-    pause: Duration,
-    was_known: bool,
-    has_broken: bool,
-}
-
-impl Search {
-    fn new(timeout: Duration) -> Self {
-        Self {
-            timeout,
-            start: Instant::now(),
-            pause: FIRST_PAUSE,
-            was_known: false,
-            has_broken: false,
-        }
-    }
-
-    /// Whether a later look may succeed after one with this status.
-    fn goes_on(&mut self, status: StatusCode) -> bool {
-        let elapsed = self.start.elapsed();
-        let may_succeed = match status {
-            StatusCode::INTERNAL_SERVER_ERROR
-            | StatusCode::SERVICE_UNAVAILABLE
-            | StatusCode::TOO_MANY_REQUESTS => true,
-            // A node that starts again has nothing at first, and may be back before the first look.
-            StatusCode::NOT_FOUND if !self.was_known => return elapsed < LISTING.min(self.timeout),
-            StatusCode::NOT_FOUND => true,
-            // The first time, the node may have died with its connections. If another one breaks, the request may be
-            // the reason, and would break the next one as well.
-            StatusCode::BAD_GATEWAY => !std::mem::replace(&mut self.has_broken, true),
-            _ => false,
-        };
-        self.was_known |= may_succeed;
-        may_succeed && elapsed < self.timeout
-    }
-
-    async fn pause(&mut self) {
-        sleep(self.pause).await;
-        self.pause = (2 * self.pause).min(LONGEST_PAUSE);
-    }
-}
-
 impl ModelCall {
     /// Records that the answer of `source` moves after this `outcome`. Returns its node, if that may be dead.
     fn record_break(
@@ -330,132 +247,6 @@ impl ModelCall {
             }
             _ => StreamBreak::Crash,
         });
-    }
-
-    /// Asks for the stream that takes the place of a `broken` one.
-    async fn replace(
-        &self,
-        broken: &mut Body,
-        request: &ModelRequest,
-        patience: Duration,
-        lost: Option<LostNode>,
-        exemption: &mut BudgetExemption,
-    ) -> Result<Routed, String> {
-        let asking = self.ask_for_rest(request, patience, lost, exemption);
-        let routed = keep_briefly(broken, asking).await?;
-        let headers = routed.response.headers();
-        if !is_stream(headers) {
-            return Err(format!("{} has sent no stream", source(headers)));
-        }
-        Ok(routed)
-    }
-
-    /// Whether sending `request` is only a retry, because no server has mid-stream failover for it. Its client then gets an
-    /// error about as soon as from a plain proxy.
-    fn is_plain_retry(&self, request: &ModelRequest) -> bool {
-        if !request.is_restart {
-            return false;
-        }
-        let (models, mut wanted) = (&self.models, request.wanted());
-        let others = models.router.inventory.others();
-        let is_listed = |name: NameMatch| name != NameMatch::Unlisted;
-        let is_present = |wanted: &Wanted| {
-            let own = models.providers_for(self.sender.is_local).fit(wanted);
-            let names = [
-                own.map(|fit| fit.best.name),
-                models.nodes.fits(&others, wanted).best_present_name,
-            ];
-            names.into_iter().flatten().any(is_listed)
-        };
-        let has_server = is_present(&wanted);
-        wanted.continues = true;
-        let has_failover = if has_server {
-            is_present(&wanted)
-        } else {
-            // A node that has left may be restarting, and no paid service gets the request meanwhile.
-            let servers = others.removed().flat_map(|node| &node.models);
-            servers
-                .filter_map(|server| ServerFit::of(server, &wanted))
-                .any(|fit| is_listed(fit.name))
-        };
-        !has_failover || request.continuation_obstacle.is_some()
-    }
-
-    /// How long a server is looked for that takes `request` after a failure.
-    fn patience(&self, request: &ModelRequest) -> Duration {
-        if self.is_plain_retry(request) {
-            LISTING
-        } else {
-            PATIENCE
-        }
-    }
-
-    /// Asks for the rest until a server takes over. An error says why none does. `lost` is the node of the broken answer.
-    async fn ask_for_rest(
-        &self,
-        request: &ModelRequest,
-        patience: Duration,
-        lost: Option<LostNode>,
-        exemption: &mut BudgetExemption,
-    ) -> Result<Routed, String> {
-        let retries = &self.models.router.retries;
-        let mut search = Search::new(patience);
-        loop {
-            let mut is_at_limit = false;
-            let response = match retries.may_retry(lost.as_ref(), exemption).await {
-                true => {
-                    let routed = self.route(request).await;
-                    if routed.response.status().is_success() {
-                        return Ok(routed);
-                    }
-                    is_at_limit = self.ledger.limit().is_some();
-                    routed.response
-                }
-                false => ApiFormat::of(request.api).unavailable(TOO_MANY, LONGEST_PAUSE),
-            };
-            let status = response.status();
-            if is_at_limit || !search.goes_on(status) {
-                return Err(match status {
-                    StatusCode::NOT_FOUND => {
-                        format!(
-                            "none that has {:?} can continue an answer",
-                            excerpt(&request.model)
-                        )
-                    }
-                    _ => reason(response).await,
-                });
-            }
-            search.pause().await;
-        }
-    }
-}
-
-/// Runs `work`, and keeps a `broken` body only for its beginning. Meanwhile that server counts as busy, so the request for the rest
-/// goes elsewhere first.
-async fn keep_briefly<T>(broken: &mut Body, work: impl Future<Output = T>) -> T {
-    let mut work = pin!(work);
-    if let Ok(result) = timeout(BUSY_AFTER_BREAK, &mut work).await {
-        return result;
-    }
-    // A request may be waiting for the very slot that this body holds.
-    *broken = empty();
-    work.await
-}
-
-/// What an error says.
-async fn reason(response: Response) -> String {
-    let (head, body) = response.into_parts();
-    let body = read_bounded(body, MAX_ERROR_BYTES).await;
-    let message = error_message(&body.unwrap_or_default());
-    // A list of nodes that is cut short could end with half a command.
-    if message.ends_with('…')
-        && let Some((summary, _)) = message.split_once(" (")
-    {
-        return summary.to_owned();
-    }
-    match message.is_empty() {
-        true => head.status.to_string(),
-        false => message,
     }
 }
 
@@ -698,48 +489,5 @@ impl ContinuedAnswer {
         self.is_at_seam = true;
         self.watch = StreamWatch::of(&response);
         (self.body, self.is_closed) = (response.into_body(), false);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// With which status the search for another server ends if it gets these, the last of them again and again, and after how many
-    /// seconds.
-    async fn search(statuses: &[u16]) -> (u16, u64) {
-        let (mut search, mut looks) = (Search::new(PATIENCE), 0);
-        loop {
-            let status = statuses[looks.min(statuses.len() - 1)];
-            let code = StatusCode::from_u16(status).expect("a status");
-            if code.is_success() || !search.goes_on(code) {
-                return (status, search.start.elapsed().as_secs());
-            }
-            search.pause().await;
-            looks += 1;
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_server_that_may_return_is_looked_for_during_half_a_minute() {
-        for (statuses, expected) in [
-            (&[200][..], 200),
-            (&[503, 503, 200], 200),
-            // The node is killed, starts again, and then finds its server.
-            (&[502, 503, 404, 503, 200], 200),
-            (&[429, 200], 200),
-            (&[404, 404, 200], 200),
-            // Nobody can continue it.
-            (&[404], 404),
-            (&[400, 200], 400),
-            // After the second failure, the request may be the cause.
-            (&[502, 502, 200], 502),
-        ] {
-            let (found, seconds) = search(statuses).await;
-            assert_eq!((found, seconds < 6), (expected, true), "{statuses:?}");
-        }
-        let (found, seconds) = search(&[502, 503]).await;
-        assert_eq!(found, 503);
-        assert!((30..33).contains(&seconds), "{seconds}");
     }
 }
