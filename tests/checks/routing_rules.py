@@ -46,7 +46,7 @@ RULES = [
     ("a load counts as 3 or 4 requests", MODELS + "routing/providers.rs", "(fit.warm_up, fit.swap)", "(0, fit.swap)"),
     ("the fewest requests for each place", MODELS + "routing/providers.rs", "provider.slot_weight().count", "1"),
     ("the server with the same model", MODELS + "routing/providers.rs", "(fit.warm_up, fit.swap)", "(fit.warm_up, 0)"),
-    ("two seconds mean a load", MODELS + "health/record.rs", "now.saturating_duration_since(changed) >= LOADING", "false"),
+    ("two seconds mean a load", MODELS + "health/record/last_model.rs", "now.saturating_duration_since(changed) >= LOADING", "false"),
     ("one request tests a server", MODELS + "health/record.rs", "pause.until = now + pause.lasts", "()"),
     ("any other server takes a waiting request", MODELS + "routing/providers/slot_wait.rs", "server.warm_up == 0", "false"),
     ("but none that must load the model", MODELS + "routing/providers/slot_wait.rs", "server.warm_up == 0", "true"),

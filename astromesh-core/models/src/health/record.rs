@@ -4,9 +4,14 @@
 //! A server seldom fails as a whole. It fails for one model, by one API, or from one length on. So each pause names the requests that
 //! it is about. When a pause is over, one request tests the server, and the others continue to go elsewhere until it is answered.
 
+mod last_model;
+mod left_clients;
+
 use crate::names;
 use crate::request::{ModelRequest, Wanted};
 use astromesh_core::api::PauseScope;
+use last_model::LastModel;
+use left_clients::LeftClients;
 use maia::selector::Changes;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -36,17 +41,11 @@ const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest such pause. The health of a model forgets a failure after a minute, so the next test must come well before that.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(30);
 
-/// A server that takes longer for another model than before has loaded it.
-const LOADING: Duration = Duration::from_secs(2);
-
 /// How long a server gets no further requests for a model while it loads it again.
 const ALONE: Duration = Duration::from_secs(5);
 
 /// The length of a pause that only the stall detector ends.
 const UNTIL_LIFTED: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-
-/// How many clients are remembered that have left.
-const MAX_LEFT: usize = 64;
 
 /// What is known of one server, or of the servers of another node.
 #[derive(Debug, Default)]
@@ -64,13 +63,8 @@ struct State {
     /// When a model answered last.
     last_answer: Option<Instant>,
     /// The clients that have left without an answer since then.
-    left: Vec<LeftClient>,
-    /// The model of the last request.
-    model: Option<String>,
-    /// When it took the place of another one, until it answers.
-    changed: Option<Instant>,
-    /// Whether the last change took long, as if the server had to load the model.
-    loads: bool,
+    left: LeftClients,
+    model: LastModel,
 }
 
 /// How a server can take a request. The best comes first.
@@ -143,14 +137,6 @@ pub(crate) struct Outage {
     pub(crate) closed_since: Option<Instant>,
 }
 
-/// A client that has left before its answer began.
-#[derive(Debug)]
-struct LeftClient {
-    /// The [`ModelRequest::try_id`](crate::ModelRequest::try_id) of its request.
-    try_id: u64,
-    at: Instant,
-}
-
 #[derive(Debug)]
 struct Pause {
     scope: PauseScope,
@@ -177,12 +163,6 @@ struct Backoff {
     lasts: Duration,
     /// Whether a request has tested the server after a pause of this length. Requests that fail together double it only once.
     is_tested: bool,
-}
-
-impl LeftClient {
-    fn is_recent(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.at) < LONGEST
-    }
 }
 
 impl NewPause {
@@ -329,10 +309,7 @@ impl HealthRecord {
     /// Such a request begins. If a pause is over, this one is the test, and the pause begins again for the others.
     pub(crate) fn begin(&self, wanted: &Wanted, now: Instant) {
         let mut state = self.state.lock();
-        if !state.has_model(&wanted.model) {
-            let before = state.model.replace(wanted.model.clone());
-            state.changed = before.map(|_| now);
-        }
+        state.model.begin(&wanted.model, now);
         let pauses = state.pauses.iter_mut();
         for pause in pauses.filter(|pause| pause.covers(wanted)) {
             if pause.until > now {
@@ -404,11 +381,7 @@ impl HealthRecord {
             state.last_answer = Some(now);
             state.left.clear();
         }
-        if state.has_model(&wanted.model)
-            && let Some(changed) = state.changed.take()
-        {
-            state.loads = now.saturating_duration_since(changed) >= LOADING;
-        }
+        state.model.answered(&wanted.model, now);
         was_failing && state.failure().is_none()
     }
 
@@ -570,23 +543,12 @@ impl HealthRecord {
         if state.last_answer.is_some_and(|answered| answered >= start) {
             return;
         }
-        let left = &mut state.left;
-        left.retain(|client| client.try_id != try_id && client.is_recent(now));
-        if left.len() >= MAX_LEFT {
-            left.remove(0);
-        }
-        left.push(LeftClient { try_id, at: now });
+        state.left.add(try_id, now);
     }
 
     /// Whether the client of this request has left here before, and now tries again.
     pub(crate) fn has_left(&self, request: &ModelRequest, now: Instant) -> bool {
-        let state = self.state.lock();
-        if state.left.is_empty() {
-            return false;
-        }
-        let try_id = request.try_id();
-        let mut left = state.left.iter();
-        left.any(|client| client.try_id == try_id && client.is_recent(now))
+        self.state.lock().left.contains(request, now)
     }
 
     /// Whether such requests have failed here and not worked since.
@@ -630,18 +592,12 @@ impl HealthRecord {
     /// What it may cost the server to answer for `model`: 0 if it did so last, 1 if nothing is known, and 2 if it would replace
     /// another model in its memory.
     pub(crate) fn swap(&self, model: &str) -> u8 {
-        let state = self.state.lock();
-        match state.model {
-            None => 1,
-            Some(_) if state.has_model(model) => 0,
-            Some(_) => 2,
-        }
+        self.state.lock().model.swap(model)
     }
 
     /// Whether the server has to load `model`, by what it did before.
     pub(crate) fn must_load(&self, model: &str) -> bool {
-        let state = self.state.lock();
-        state.loads && !state.has_model(model)
+        self.state.lock().model.must_load(model)
     }
 
     /// Why the last request failed, unless such requests have worked since. Requests may have avoided the server: with `is_recent`, an
@@ -694,11 +650,6 @@ impl State {
     fn errors(&mut self, wanted: &Wanted) -> impl Iterator<Item = &mut Pause> {
         let pauses = self.pauses.iter_mut();
         pauses.filter(|pause| pause.cause.is_error() && pause.covers(wanted))
-    }
-
-    fn has_model(&self, model: &str) -> bool {
-        let last = self.model.as_ref();
-        last.is_some_and(|last| names::is_same(last, model))
     }
 
     /// The failure to show in the status. A stall takes precedence over later failures, unless the server is unreachable.
