@@ -5,7 +5,7 @@ use astromesh_core::api::NodeServers;
 use astromesh_core::clock;
 use astromesh_core::config::settings::Service;
 use astromesh_core::report::health::text::some_of;
-use astromesh_core::report::mesh_summary::{age, shell_word};
+use astromesh_core::text::words::{age, shell_word};
 use astromesh_mesh::{NodeContext, is_asleep};
 use maia::Instant;
 use maia::view::{Capability, Member, Status};

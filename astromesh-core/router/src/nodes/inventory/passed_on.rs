@@ -7,9 +7,10 @@
 //! is usually the seed, and only that member asks the owners. The configured seeds would not do: nodes can be each other's seeds, and would
 //! wait for each other.
 
+use super::queries::{NodeQueries, REQUEST_TIMEOUT, pause};
 use super::{
-    FetchState, Inventory, LISTS_PATH, MAX_BYTES, MAX_LIST_BYTES, NUMBER, Need, NodeQueries,
-    OtherNode, OtherNodes, RECENT_LOAD_TTL, REQUEST_TIMEOUT, Source, pause,
+    FetchState, Inventory, LISTS_PATH, MAX_BYTES, MAX_LIST_BYTES, NUMBER, Need, OtherNode,
+    OtherNodes, RECENT_LOAD_TTL, Source,
 };
 use crate::network::ask::json_post;
 use astromesh_core::api::{NodeServers, ServerList, WantedLists};
