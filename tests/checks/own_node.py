@@ -16,7 +16,7 @@ from pathlib import Path
 
 SETTINGS = Path("/etc/astromesh")
 FOLDERS = [Path(pwd.getpwuid(0).pw_dir, ".astromesh"), Path("/var/lib/astromesh"), SETTINGS]
-KEY = Path(__file__).resolve().parents[1] / "released/0.1.7/home/.astromesh/mesh.key"
+KEY = Path(__file__).resolve().parents[1] / "released/0.1.2/home/.astromesh/mesh.key"
 
 
 def plant(folder, seed_port):

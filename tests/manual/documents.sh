@@ -123,7 +123,7 @@ if [[ -x $daemon ]]; then
         }
         inside { text = text $0 "\n" }' docs/*.md docs/*/*.md
     # The pages name this file as their key_file.
-    install -m 600 tests/released/0.1.7/home/.astromesh/mesh.key "$folder/mesh.key"
+    install -m 600 tests/released/0.1.2/home/.astromesh/mesh.key "$folder/mesh.key"
     for configuration in "$folder"/*/; do
         configurations=$((configurations + 1))
         tests/support/launch.sh PAID_API_KEY=invented "$PWD/$daemon" --config "$configuration" --check >/dev/null ||

@@ -1,5 +1,6 @@
 //! What users of earlier releases have stored works with this one. `tests/released/` has a folder for each release, with its
-//! settings, a key and tokens made for this test, and sessions as Redis stores them.
+//! settings, a key and tokens made for this test, and sessions as Redis stores them. A folder has only the files that are new or have
+//! changed, and the release is tested with those and the others of earlier releases.
 //!
 //! These formats outlive a process, and must not change:
 //!
@@ -29,6 +30,7 @@ use crate::support::{
 use astromesh_core::config::settings::{Environment, Flags, Settings};
 use astromesh_core::http::{Answer, Client};
 use astromesh_core::identity::session_owner::hmac_digits;
+use astromesh_core::text::version_numbers;
 use astromeshd::Daemon;
 use hyper::Method;
 use lab::servers::scripted::{MockServer, text_response};
@@ -42,13 +44,37 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
 
-/// The folders of all releases.
-fn releases() -> Vec<PathBuf> {
+/// A complete folder for each release, whose name begins with the version.
+fn releases() -> Vec<TempDir> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
-    let entries = fs::read_dir(folder).unwrap();
-    let folders: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    assert!(!folders.is_empty());
-    folders
+    let entries = fs::read_dir(&folder).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut versions: Vec<String> = names.collect();
+    versions.sort_by_key(|version| version_numbers(version));
+    assert!(!versions.is_empty());
+    let mut releases = Vec::new();
+    for (number, version) in versions.iter().enumerate() {
+        let release = TempDir::with_prefix(format!("{version}-")).unwrap();
+        for earlier in &versions[..=number] {
+            copy_samples(&folder.join(earlier), release.path());
+        }
+        releases.push(release);
+    }
+    releases
+}
+
+/// Adds the files in `from` to those in `to`, without the recordings of `released_folders.rs`.
+fn copy_samples(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let (path, name) = (entry.path(), entry.file_name());
+        if path.is_file() {
+            fs::copy(path, to.join(name)).unwrap();
+        } else if name != "folders" {
+            copy_samples(&path, &to.join(name));
+        }
+    }
 }
 
 fn free_port() -> u16 {
@@ -208,10 +234,11 @@ fn assert_has_history(model: &MockServer, session: &str) {
 async fn sessions_tokens_and_settings_of_earlier_releases_work() {
     let store = RedisServer::start();
     for release in releases() {
+        let release = release.path();
         let model = MockServer::new(|_, _| text_response("hello")).await;
         restore(&release.join("sessions.redis"), &store.url);
         let folder = TempDir::new().unwrap();
-        let settings = settings(&release, &folder, &model, &store.url);
+        let settings = settings(release, &folder, &model, &store.url);
         let tokens = fs::read_to_string(release.join("tokens")).unwrap();
         let token = |client: &str| {
             let mut tokens = tokens.lines();
@@ -274,9 +301,12 @@ async fn sessions_tokens_and_settings_of_earlier_releases_work() {
 #[tokio::test]
 async fn what_invite_and_join_have_written_opens() {
     let releases = releases().into_iter();
-    let releases: Vec<_> = releases.filter(|it| it.join("home").exists()).collect();
+    let releases: Vec<_> = releases
+        .filter(|it| it.path().join("home").exists())
+        .collect();
     assert!(!releases.is_empty());
     for release in releases {
+        let release = release.path();
         let (home, port) = (TempDir::new().unwrap(), free_port());
         let own = home.path().join(".astromesh");
         fs::create_dir(&own).unwrap();
@@ -319,7 +349,8 @@ async fn what_invite_and_join_have_written_opens() {
 
 #[tokio::test]
 async fn revocations_and_a_drain_in_the_folder_of_a_node_hold() {
-    let samples = releases().into_iter().map(|release| release.join("node"));
+    let releases = releases();
+    let samples = releases.iter().map(|release| release.path().join("node"));
     let samples: Vec<_> = samples.filter(|folder| folder.exists()).collect();
     assert!(!samples.is_empty());
     for sample in samples {
@@ -355,9 +386,10 @@ async fn revocations_and_a_drain_in_the_folder_of_a_node_hold() {
 #[tokio::test]
 async fn a_node_that_has_left_its_mesh_still_warns_of_that_key() {
     let mut releases = releases();
-    releases.retain(|release| release.join("node/members.json").exists());
+    releases.retain(|release| release.path().join("node/members.json").exists());
     assert!(!releases.is_empty());
     for release in releases {
+        let release = release.path();
         let former = fs::read_to_string(release.join("key.txt")).unwrap();
         let new = maia::key::Key::generate().expose();
         for (key, warns) in [(former.trim(), true), (new.as_str(), false)] {
