@@ -6,6 +6,7 @@
 pub mod secret_filter;
 pub mod suggest;
 pub mod text_file;
+pub mod words;
 
 use std::fmt::Write;
 

@@ -13,8 +13,10 @@ use astromesh_core::api::{
     ServiceKind, Topic, Withheld,
 };
 use astromesh_core::report::health::assess;
-use astromesh_core::report::mesh_summary::{self, count, setup};
+use astromesh_core::report::mesh_summary::setup;
 use astromesh_core::text::version_numbers;
+use astromesh_core::text::words;
+use astromesh_core::text::words::count;
 use http::Uri;
 use maia::{Host, Url};
 use serde::Serialize;
@@ -202,8 +204,8 @@ fn certificate(seen: &StatusResponse) -> Option<Check> {
     let node = &seen.status.node;
     let left = node.certificate_ends? as f64 - node.time?;
     let when = match left > 0.0 {
-        true => format!("ends in {}", mesh_summary::age(left)),
-        false => format!("ended {} ago", mesh_summary::age(-left)),
+        true => format!("ends in {}", words::age(left)),
+        false => format!("ended {} ago", words::age(-left)),
     };
     Some(Check {
         name: "certificate",

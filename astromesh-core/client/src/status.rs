@@ -6,8 +6,9 @@ use astromesh_core::api::{
     DepartedNode, MemberState, MemberStatus, MeshStatus, NodeServers, Problem, SystemStatus, Topic,
 };
 use astromesh_core::report::health::text::some_of;
-use astromesh_core::report::mesh_summary::{all_problems, count, is_alone, setup};
+use astromesh_core::report::mesh_summary::{all_problems, is_alone, setup};
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::count;
 use std::fmt::Write;
 
 /// Requests the status until `nodes` are alive and, with `check`, there are no problems, or until the timeout. Returns the

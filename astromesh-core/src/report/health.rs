@@ -12,8 +12,9 @@ use crate::api::{
     ServiceState, Traffic, is_same_model,
 };
 use crate::clock;
-use crate::report::mesh_summary::{by_number, shown_status};
+use crate::report::mesh_summary::shown_status;
 use crate::report::request_kind::named_service;
+use crate::text::words::by_number;
 use std::collections::BTreeMap;
 
 /// For how long after its last error an unknown replica keeps its service from being healthy. Requests avoid a broken server, but test

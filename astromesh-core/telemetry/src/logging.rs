@@ -4,7 +4,7 @@ use crate::log_queue::LogQueue;
 use crate::traces::{self, SpanId, TraceId};
 use astromesh_core::clock;
 use astromesh_core::config::settings::{Log, LogFormat};
-use astromesh_core::report::mesh_summary::count;
+use astromesh_core::text::words::count;
 use astromesh_core::text::{one_line, printable};
 use fern::{Dispatch, Output};
 use log::{Level, LevelFilter, Metadata, Record};

@@ -16,8 +16,8 @@ use astromesh_core::api::{
     ServiceHealth, ServiceKind, UnavailableAgent, Withheld,
 };
 use astromesh_core::config::agent::FILE_SUFFIX;
-use astromesh_core::report::mesh_summary::{by_number, count};
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::{by_number, count};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -5,8 +5,8 @@ use crate::output::{CommandOutput, CommandResult, Exit};
 use crate::terminal::text::{ERROR, styled};
 use argh::{ArgsInfo, FromArgs};
 use astromesh_client::doctor::{Check, WAKE_AFTER_SECONDS, all_checks, check_wake_on_lan};
-use astromesh_core::report::mesh_summary::count;
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::count;
 use std::time::Duration;
 
 /// The default of `--timeout`. With `--sleep`, other nodes take over the answers of this one first.

@@ -11,9 +11,9 @@ use astromesh_core::api::{RequestFilter, RequestOutcome, RequestRecord};
 use astromesh_core::clock;
 use astromesh_core::config::settings::parse_seconds;
 use astromesh_core::report::health::text::milliseconds;
-use astromesh_core::report::mesh_summary::age;
 use astromesh_core::report::request_steps::{self, Phases};
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::age;
 
 /// Lists the waiting, running and recent requests of all nodes, or shows where the time of one request went.
 #[derive(Debug, ArgsInfo, FromArgs)]

@@ -9,8 +9,8 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::error::ClientError;
 use astromesh_core::api::{MeshHealth, SystemStatus};
 use astromesh_core::report::health::summarize;
-use astromesh_core::report::mesh_summary::{age, count};
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::{age, count};
 
 /// Shows the same as `mesh status`, and also works on a node without a mesh.
 #[derive(Debug, ArgsInfo, FromArgs)]

@@ -5,7 +5,8 @@ use crate::terminal::text::{ERROR, PLAIN, WARNING, problem_line};
 use anstyle::Style;
 use astromesh_core::api::{HealthSummary, ServiceHealth, ServiceState, Traffic, grouped};
 use astromesh_core::report::health::text::{self, milliseconds, percent};
-use astromesh_core::report::mesh_summary::{Problem, Severity, count};
+use astromesh_core::report::mesh_summary::{Problem, Severity};
+use astromesh_core::text::words::count;
 
 /// The columns that follow the name of a service. The requests are those of the last ten minutes.
 pub(crate) const COLUMNS: [Column; 7] = [

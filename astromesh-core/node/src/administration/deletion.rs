@@ -18,7 +18,7 @@ use astromesh_core::http::response::{error_response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_core::list_hash::ListHash;
-use astromesh_core::report::mesh_summary::{by_number, count};
+use astromesh_core::text::words::{by_number, count};
 use astromesh_mesh::Membership;
 use astromesh_mesh::catch_up::List;
 use astromesh_router::{AskedNodes, NO_ANSWER, json_post};

@@ -12,8 +12,8 @@ use astromesh_core::api::{
 use astromesh_core::clock;
 use astromesh_core::http::response::{Response, error_response, json};
 use astromesh_core::list_hash::ListHash;
-use astromesh_core::report::mesh_summary::by_number;
 use astromesh_core::text::excerpt;
+use astromesh_core::text::words::by_number;
 use astromesh_mesh::NodeContext;
 use astromesh_mesh::catch_up::List;
 use astromesh_router::{AskedNodes, NO_ANSWER, json_post};

@@ -4,7 +4,7 @@ use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
 use astromesh_core::api::{HOPS_HEADER, MissingNode, RequestFilter, RequestList};
 use astromesh_core::http::response::{error_response, json};
-use astromesh_core::report::mesh_summary::by_number;
+use astromesh_core::text::words::by_number;
 use astromesh_router::AskedNodes;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};

@@ -10,7 +10,8 @@ use astromesh_core::api::{
     ServiceKind, Withheld, is_same_model,
 };
 use astromesh_core::http::response::json;
-use astromesh_core::report::mesh_summary::{by_number, setup};
+use astromesh_core::report::mesh_summary::setup;
+use astromesh_core::text::words::by_number;
 use astromesh_mesh::{Membership, is_asleep};
 use astromesh_models::Providers;
 use astromesh_router::Need;

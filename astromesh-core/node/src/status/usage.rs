@@ -5,7 +5,7 @@ use crate::app::App;
 use astromesh_core::api::{HOPS_HEADER, NodeUsage, UsageList};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::{error_response, json};
-use astromesh_core::report::mesh_summary::by_number;
+use astromesh_core::text::words::by_number;
 use astromesh_models::ECHO;
 use astromesh_router::AskedNodes;
 use astromesh_telemetry::usage::MAX_DAYS;

@@ -1,8 +1,8 @@
 //! The problem that only some nodes reject the tokens of a client. Each node accepts clients, so the others leave the mesh open.
 
-use super::{count, shell_word};
 use crate::api::{NodeServers, Problem, Severity, Topic};
 use crate::report::health::text::some_of;
+use crate::text::words::{count, shell_word};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns a line for each set of nodes that accept clients which other ones of these `nodes` reject.

@@ -8,9 +8,9 @@ use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
 use astromesh_core::api::{RevocationReceipt, RevocationRequest};
 use astromesh_core::clock;
-use astromesh_core::report::mesh_summary::count;
 use astromesh_core::text::one_line;
 use astromesh_core::text::suggest::did_you_mean;
+use astromesh_core::text::words::count;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The default of `--timeout`. The daemon waits up to 10 s for other nodes, and these write to their disks.

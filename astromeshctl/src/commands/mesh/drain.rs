@@ -7,8 +7,8 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::drain::{self, DrainKind};
 use astromesh_core::api::{Drained, ServiceHealth};
 use astromesh_core::report::health::text::some_of;
-use astromesh_core::report::mesh_summary::{count, shell_word};
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::{count, shell_word};
 use serde_json::json;
 use std::time::Duration;
 

@@ -7,8 +7,8 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::mesh_of;
 use astromesh_core::config::settings::sudo_advice;
-use astromesh_core::report::mesh_summary::shell_word;
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::shell_word;
 use maia::Url;
 use std::io::{self, IsTerminal};
 

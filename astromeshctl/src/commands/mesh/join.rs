@@ -7,7 +7,7 @@ use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
 use astromesh_client::status::mesh_of;
 use astromesh_core::api::{MemberState, MeshStatus, SeedState, SeedStatus};
-use astromesh_core::report::mesh_summary::count;
+use astromesh_core::text::words::count;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -14,9 +14,10 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::status::{find_departed, find_member, mesh_of};
 use astromesh_core::api::{DepartedNode, MemberStatus, MeshStatus, NodeStatus};
 use astromesh_core::report::mesh_summary::{
-    age, departures, has_machine_load, in_flight, order, shown_status, status_age,
+    departures, has_machine_load, in_flight, order, shown_status, status_age,
 };
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::age;
 use filter::NodeFilter;
 
 const COLUMNS: [Column; 9] = [

@@ -11,7 +11,7 @@ use astromesh_client::error::ClientError;
 use astromesh_client::member_views;
 use astromesh_client::status::{count_alive, first_problem, mesh_of, wait_for};
 use astromesh_core::api::MeshStatus;
-use astromesh_core::report::mesh_summary::count;
+use astromesh_core::text::words::count;
 use std::time::Duration;
 
 /// The default of `--timeout`. With `--wait`, nodes may still be starting.

@@ -9,10 +9,9 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::status::mesh_of;
 use astromesh_core::api::{MemberStatus, MeshStatus};
-use astromesh_core::report::mesh_summary::{
-    by_number, has_machine_load, in_flight, shown_status, tally,
-};
+use astromesh_core::report::mesh_summary::{has_machine_load, in_flight, shown_status, tally};
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::by_number;
 use std::cmp::Reverse;
 use std::io::Write;
 use std::time::Duration;

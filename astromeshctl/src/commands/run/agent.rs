@@ -9,9 +9,9 @@ use astromesh_client::error::ClientError;
 use astromesh_core::api::{
     AGENT_SERVER_HEADER, AgentList, ROUTED_TO_HEADER, RunAnswer, RunRequest,
 };
-use astromesh_core::report::mesh_summary::count;
 use astromesh_core::runs::body::BodyFormat;
 use astromesh_core::runs::judge::Verdict;
+use astromesh_core::text::words::count;
 use astromesh_core::text::{excerpt, one_line, printable};
 use percent_encoding::percent_decode;
 use serde::de::IgnoredAny;

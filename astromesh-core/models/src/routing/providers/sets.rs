@@ -6,7 +6,7 @@ use crate::endpoint::own_mesh::OwnMesh;
 use arc_swap::ArcSwap;
 use astromesh_core::api::StoppedServer;
 use astromesh_core::config::settings::{ProviderSettings, Settings};
-use astromesh_core::report::mesh_summary::count;
+use astromesh_core::text::words::count;
 use astromesh_mesh::NodeContext;
 use hyper::Uri;
 use parking_lot::Mutex;

@@ -12,7 +12,8 @@ use astromesh_core::api::{
     EventKind, MeshEvent, ReplicaHealth, RequestFilter, ServiceHealth, ServiceKind, grouped,
     is_same_model, size,
 };
-use astromesh_core::report::mesh_summary::{Problem, age};
+use astromesh_core::report::mesh_summary::Problem;
+use astromesh_core::text::words::age;
 use astromesh_mesh::events::unix_seconds;
 use std::cmp::Reverse;
 

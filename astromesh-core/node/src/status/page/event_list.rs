@@ -5,7 +5,7 @@ use super::state_label::Tone;
 use crate::app::App;
 use askama::Template;
 use astromesh_core::api::{EventSeverity, MeshEvent, ServiceKind};
-use astromesh_core::report::mesh_summary::age;
+use astromesh_core::text::words::age;
 use astromesh_mesh::events::unix_seconds;
 
 #[derive(Template)]

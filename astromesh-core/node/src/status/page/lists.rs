@@ -8,7 +8,7 @@ use super::snapshot::Snapshot;
 use crate::app::App;
 use askama::Template;
 use astromesh_core::api::{MeshEvent, ServiceKind};
-use astromesh_core::report::mesh_summary::count;
+use astromesh_core::text::words::count;
 
 /// How many events are shown. The filter finds older ones.
 const MAX_EVENTS: usize = 200;

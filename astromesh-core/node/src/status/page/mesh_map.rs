@@ -7,7 +7,7 @@ use super::snapshot::{Node, Snapshot};
 use super::state_label::Tone;
 use askama::Template;
 use astromesh_core::api::NodeServers;
-use astromesh_core::report::mesh_summary::count;
+use astromesh_core::text::words::count;
 use astromesh_models::ECHO;
 use std::collections::BTreeMap;
 

@@ -13,7 +13,8 @@ use crate::app::App;
 use crate::status::usage;
 use askama::Template;
 use astromesh_core::api::{self, BatchStatus, ServiceKind, Topic, UsageRow};
-use astromesh_core::report::mesh_summary::{self, count};
+use astromesh_core::report::mesh_summary;
+use astromesh_core::text::words::{age, count};
 use astromesh_models::ECHO;
 
 /// How many agents, models and events are shown. Their own views have all.

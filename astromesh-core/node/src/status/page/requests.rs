@@ -7,8 +7,8 @@ use crate::status::requests::{self, why_closed};
 use askama::Template;
 use astromesh_core::api::{MissingNode, RequestFilter, RequestOutcome, RequestRecord};
 use astromesh_core::report::health::text::milliseconds;
-use astromesh_core::report::mesh_summary::age;
 use astromesh_core::report::request_steps::{self, Phases, Step};
+use astromesh_core::text::words::age;
 use astromesh_mesh::events::unix_seconds;
 use std::time::Duration;
 

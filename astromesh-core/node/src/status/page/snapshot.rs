@@ -9,7 +9,8 @@ use astromesh_core::api::{
     DepartedNode, MemberState, MemberStatus, MeshHealth, NodeServers, Problem, ReplicaHealth,
     ServiceHealth, SystemStatus,
 };
-use astromesh_core::report::mesh_summary::{self, age, by_number, has_machine_load, in_flight};
+use astromesh_core::report::mesh_summary::{self, has_machine_load, in_flight};
+use astromesh_core::text::words::{age, by_number};
 use astromesh_models::{ECHO, Providers};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,9 +7,10 @@ use astromesh_core::api::{
     DepartedNode, MemberState, MemberStatus, MeshHealth, NodeServers, ReplicaHealth, ServiceKind,
 };
 use astromesh_core::report::mesh_summary::{
-    age, count, has_load, has_machine_load, next_status, shown_status, status_age,
+    has_load, has_machine_load, next_status, shown_status, status_age,
 };
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::{age, count};
 
 /// Formats all details of one member and its servers.
 pub(super) fn of_member(

@@ -3,8 +3,9 @@
 use crate::terminal::health::count_lines;
 use crate::terminal::text::settings_lines;
 use astromesh_core::api::{LeaderStatus, MemberStatus, MeshStatus, NodeStatus, SystemStatus};
-use astromesh_core::report::mesh_summary::{age, count, has_load, tally};
+use astromesh_core::report::mesh_summary::{has_load, tally};
 use astromesh_core::text::one_line;
+use astromesh_core::text::words::{age, count};
 
 /// Formats the mesh as `node` sees it.
 pub(super) fn render(status: &SystemStatus, mesh: &MeshStatus, warnings: Vec<String>) -> String {
