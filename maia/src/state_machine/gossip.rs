@@ -128,6 +128,7 @@ impl Node {
     /// `forget_after` would never heal.
     fn find_lost(&mut self) {
         let mut urls = self.seeds_to_contact();
+        // Gossip already reaches an address that another member has now.
         let occupied = self.table.present().map(MemberState::url);
         urls.extend(self.tombstones.to_contact(occupied, &mut self.rng));
         for url in urls {

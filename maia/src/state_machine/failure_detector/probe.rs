@@ -230,6 +230,8 @@ impl Node {
                 && !member.is_unreachable
                 && member.is_present()
         });
+        // During a back-off, the failures say little about the member, and probes would add load. So it is not marked as unreachable
+        // before it is silent, even if most machines have really failed at once.
         if must_probe == Some(true) && !self.health.is_strained() {
             self.probe_indirectly(id);
         }
