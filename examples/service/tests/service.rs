@@ -246,10 +246,13 @@ async fn the_service_names_a_seed_that_does_not_answer() {
         .spawn()
         .expect("`cargo build --examples` has built it");
     let mut lines = BufReader::new(process.stderr.take().expect("a pipe")).lines();
-    let line = timeout(TIMEOUT, lines.next_line())
-        .await
-        .expect("it says something");
-    let line = line.expect("text").expect("a line");
+    let mut next_line = async || {
+        let line = timeout(TIMEOUT, lines.next_line()).await;
+        let line = line.expect("it says something");
+        line.expect("text").expect("a line")
+    };
+    assert!(next_line().await.starts_with("this instance has the id "));
+    let line = next_line().await;
     assert!(
         line.contains(&seed) && line.contains("connection refused"),
         "{line}"

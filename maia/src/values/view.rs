@@ -20,7 +20,8 @@ use std::time::Duration;
 
 /// The members of the mesh, the leader, and the state of this node.
 /// ```
-/// use maia::{Capability, Handle, Status};
+/// use maia::view::Capability;
+/// use maia::{Handle, Status};
 ///
 /// /// The addresses of all members that offer the service `invoices`.
 /// fn addresses(node: &Handle) -> Vec<String> {

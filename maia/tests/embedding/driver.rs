@@ -147,7 +147,8 @@ fn two_nodes_join_exchange_load_and_leave() {
     eventually_blocking("ana removes bob", || status(&ana, "bob").is_none());
     // The view changes before the event is reported.
     eventually_blocking("ana reports that bob left", || {
-        reported.try_iter().any(|line| line == "ana: bob left")
+        let expected = "ana: bob left (id bob, at http://bob:8000)";
+        reported.try_iter().any(|line| line == expected)
     });
     network.lock().expect("no panic").clear();
 }

@@ -13,12 +13,11 @@ use wait::{eventually, throughout};
 mod broadcast {
     // The example:
     use maia::{Member, Mesh};
-    use std::time::Duration;
     use tokio::task::JoinSet;
 
     /// Tells all members at once to read their settings again. Returns those that may not have done so.
     pub(super) async fn reload_all(mesh: &Mesh) -> Vec<Member> {
-        let admin = mesh.client("admin").timeout(Duration::from_secs(5));
+        let admin = mesh.client("admin");
         let mut calls = JoinSet::new();
         for member in mesh.members() {
             let client = admin.to_member(member.id());

@@ -24,6 +24,9 @@ const HEALTHY_RUN: Duration = Duration::from_secs(60);
 
 impl Mesh {
     /// Whether this member has a valid lease now, so that [`term`](Self::term) returns a number.
+    ///
+    /// This is still false when [`Event::LeaderChanged`](crate::Event::LeaderChanged) names this member, and no event reports the lease.
+    /// To start work when this member leads, use [`lead`](Self::lead).
     pub fn is_leader(&self) -> bool {
         self.term().is_some()
     }
@@ -32,10 +35,12 @@ impl Mesh {
     /// that only the leader may run.
     ///
     /// With [`Config::expected_nodes`](crate::Config::expected_nodes), no two members get a term at the same moment, under the assumptions
-    /// of [`lead`](Self::lead). The lease can end right after the call, so pass the term to your store.
+    /// of [`lead`](Self::lead). Without that setting, each side of a partition has a leader. The lease can end right after the call, so
+    /// pass the term to your store.
     ///
-    /// The task of `lead` gets the same number, and runs only while this returns it. But the lease begins first: the task may still wait
-    /// for that of the last leader, for up to 15 s. A member also has a lease if its task has returned, or if no member calls `lead`.
+    /// The task of `lead` gets the same number, and is polled only while this returns it. But the lease begins first: a blocking step of
+    /// the last leader may still run, for which the new task waits up to 15 s. A member also has a lease if its task has returned, or if
+    /// no member calls `lead`.
     /// ```
     /// fn report(mesh: &maia::Mesh) -> String {
     ///     match mesh.term() {
@@ -87,7 +92,8 @@ impl Mesh {
     ///
     /// A task is dropped at an `await`. If the leader leaves, drains or is replaced while it is healthy,
     /// the next one waits up to 15 s for that, so a step that blocks its thread can finish first. Run such a step with
-    /// `block_in_place`: work that the task spawns, also with `spawn_blocking`, outlives the term.
+    /// `block_in_place` on a multi-threaded runtime, and directly on another one. Work that the task spawns, also with
+    /// `spawn_blocking`, outlives the term.
     ///
     /// # What is guaranteed
     ///
