@@ -79,7 +79,10 @@ impl Drop for Pausable {
     fn drop(&mut self) {
         self.mesh.node().shutdown();
         if let Some(runtime) = self.runtime.take() {
-            // Waiting for its thread is not allowed on that of another runtime.
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "a runtime cannot be awaited on the thread of another one"
+            )]
             let stop = std::thread::spawn(move || drop(runtime));
             stop.join().expect("no panic");
         }
