@@ -1,7 +1,7 @@
 //! [`CatchUp`]: what a node may have missed while it was off or paused, and how long requests wait for that.
 //!
 //! A request waits only if its answer depends on it: the check of a token, data that can be deleted, and "not found". Without a quorum,
-//! a node cannot know that it has missed nothing. So the word of one member is enough, and after [`LONGEST_WAIT`] the node answers by
+//! a node cannot know that it has missed nothing. So the word of one member is enough, and after `LONGEST_WAIT` the node answers by
 //! what it knows: refusing would disable a lone laptop, and the first machine after a power cut.
 
 use crate::members::announced::is_alive;
