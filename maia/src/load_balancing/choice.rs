@@ -201,7 +201,7 @@ impl Wanted<'_> {
 }
 
 impl Choice {
-    /// Whether the member should decline the request if it has no free slot, because another member with a [limit](Handle::limit) could
+    /// Whether the member should decline the request if it has no free slot, because another member with a [limit](crate::Handle::limit) could
     /// run it. Send this with the request, so that the member knows.
     pub fn may_decline(&self) -> bool {
         self.may_decline
