@@ -7,7 +7,8 @@ use std::future::{Ready, ready};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll};
-use tokio::net::TcpListener;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tower_service::Service;
@@ -48,7 +49,16 @@ impl Pausable {
         let (served, service) = (mesh.clone(), Counting(Arc::clone(&requests)));
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).expect("it does not block");
-            served.serve_with(listener, service).await;
+            // The library answers other members on its own thread, so only a relay can pause that too.
+            let inner = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            let address = inner.local_addr().expect("it has an address");
+            tokio::spawn(served.serve_with(inner, service));
+            while let Ok((mut client, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    let mut server = TcpStream::connect(address).await?;
+                    copy_bidirectional(&mut client, &mut server).await
+                });
+            }
         });
         Self {
             mesh,
