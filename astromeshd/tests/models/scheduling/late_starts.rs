@@ -107,8 +107,9 @@ async fn a_gateway_ejects_a_node_at_which_all_requests_time_out() {
     let servers = &[Server::Slots(6)][..];
     let mesh = Mesh::start(1, limits, &[servers, servers]).await;
     mesh.engine("a").set_token_gap(1_000 * TOKEN_GAP);
-    let requests = (0..100).map(async |number| {
-        sleep(Duration::from_millis(300 * number)).await;
+    // The first two come together, so that each node gets one. Single requests may all stay at the node that has answered.
+    let requests = (0..100).map(async |number: u64| {
+        sleep(Duration::from_millis(300 * number.saturating_sub(1))).await;
         let request = chat(&format!("job {number}"), 1, false);
         send(&mesh.gateways[0], request).await.unwrap().status
     });
