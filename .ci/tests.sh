@@ -115,6 +115,7 @@ part_upgrade() {
 # The program names each case that it cannot run.
 part_faults() {
     apt_tools faketime ip:iproute2 iptables unshare:util-linux || not_run 'some faults: they need faketime, iproute2 and iptables'
+    apt_tools serf || not_run 'the comparison with serf: it cannot be installed'
     step 'compilation for fault injection' cargo build --locked --release --bin faults --bin astromeshd --bin astromeshctl
     step 'fault injection' cargo run --locked --release -q --bin faults -- --times 1
     step 'the history of clients under faults' optional 'the history checker: it needs root, iproute2 and util-linux' \
