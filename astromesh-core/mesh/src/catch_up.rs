@@ -163,7 +163,7 @@ impl CatchUp {
         *self.state.borrow()
     }
 
-    /// Until when a request waits before it is told that nobody has what it names. `None` if it does not wait.
+    /// The deadline until which a request for an unknown name waits before it gets 404. `None` if it does not wait.
     pub(crate) fn search_end(&self) -> Option<Instant> {
         let state = self.current();
         Some(state.search_end).filter(|end| !state.has_left && Instant::now() < *end)

@@ -1,4 +1,4 @@
-//! A node that has started or was paused gives no answer that its mesh knows to be wrong, and only those clients wait whom that concerns.
+//! A node that has started or was paused catches up before it answers, and delays only the requests that depend on that.
 
 mod waits;
 

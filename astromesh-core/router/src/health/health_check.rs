@@ -26,8 +26,8 @@ const TIMEOUT: Duration = Duration::from_millis(1_750);
 /// member may be cut off from this node alone.
 pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(30);
 
-/// After so many intervals without unhealthy nodes and without requests at other nodes, the checks pause: waking up is most of what an
-/// idle node costs.
+/// The checks pause after this number of idle intervals, in which all nodes are healthy and no request is forwarded. Wake-ups are most
+/// of what an idle node costs.
 const IDLE_INTERVALS: usize = 10;
 
 /// The longest pause.

@@ -77,7 +77,7 @@ impl MemberLog {
     }
 }
 
-/// Returns the seconds from `begun` until one node lists the other as alive in so many `percent` of all pairs. They are infinite after
+/// Returns the seconds from `begun` until one node lists the other as alive in this `percent` of all pairs. They are infinite after
 /// `limit`.
 pub(crate) async fn wait_for_pairs(
     logs: &mut [MemberLog],
