@@ -94,6 +94,7 @@ require! {
     [Shared + Copy + Ord + Default] Instant, UnixTime;
     [Shared + Copy + Ord + Default + Serialize + DeserializeOwned] Load, Status;
     [Shared + Copy + Ord + Hash] Capability<'static>, KeyId, Scope, Status, Trust;
+    [Hash] maia::AffinityKey, Metadata, Reason;
     [Shared + Display] Event, KeyId, MeshNames, Reason, Scope, Status;
     [Shared + AsyncRead + AsyncWrite + HttpConnection + From<TcpStream>] Connection;
     [Shared + Clone + Eq + std::error::Error] maia::types::MetadataError, maia::key::TokenError;

@@ -69,7 +69,9 @@ const _: fn(IpAddr) -> bool = maia::is_cable_address;
 
 // The protocol.
 const _: fn(Url) -> Command = Command::ForgetAddress;
-const _: fn(&View) -> bool = View::is_rejected;
+const _: [fn(&View) -> bool; 2] = [View::is_rejected, View::is_mass_start];
+const _: fn(&Member) -> UnixTime = Member::started_at;
+const _: fn(&Handle) = |node| node.count_requests_with(|| 7_u32);
 const _: fn(&View, &Url) -> Option<SeedFailure> = View::seed_failure;
 const _: [SeedFailure; 4] = [
     SeedFailure::Silent,
@@ -78,6 +80,8 @@ const _: [SeedFailure; 4] = [
     SeedFailure::Rejected,
 ];
 const _: fn(&View) -> Option<Lease> = View::lease;
+const _: fn(&Mesh) -> bool = Mesh::is_leader;
+const _: fn(&Mesh) -> Option<u64> = Mesh::term;
 const _: fn(&Lease) -> u64 = Lease::term;
 const _: fn(&Lease, Instant, UnixTime) -> bool = Lease::is_valid_at;
 const _: fn(&Lagged) -> u64 = Lagged::missed;
