@@ -9,7 +9,7 @@
 # The compiler uses a profile of running nodes: the programs are compiled twice, and in between a small mesh answers requests for
 # some seconds. This takes twice the time. A gateway then needs less processor time for each request: see
 # benches/src/bin/proxy/README.md. It needs curl, and llvm-profdata of the version that `rustc -vV` names: `rustup component add llvm-tools`.
-# Without llvm-profdata, the programs are compiled once, without a profile.
+# Without llvm-profdata, the programs are compiled once, without a profile. So they are if this machine has a node and forbids namespaces.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -64,7 +64,7 @@ free_port() {
 
 # Runs a program in the process of this shell, and hides the real node of this machine from it.
 launch() {
-    exec tests/support/launch.sh HOME="$scratch" LLVM_PROFILE_FILE="$scratch/%m.profraw" "$@"
+    exec bash tests/support/launch.sh HOME="$scratch" LLVM_PROFILE_FILE="$scratch/%m.profraw" "$@"
 }
 
 # start_node ROLE PORT [NAME=VALUE]...: starts a node of the mesh.
@@ -116,7 +116,13 @@ run_mesh() {
 
 if [[ $profile == release ]]; then
     compile '-C strip=symbols'
-elif profdata=$(find_profdata); then
+elif ! profdata=$(find_profdata); then
+    echo 'build.sh: llvm-profdata is not installed, so the programs are compiled without a profile' >&2
+    compile ''
+elif ! (launch true); then
+    echo 'build.sh: a mesh for the profile would find the node of this machine, so the programs are compiled without a profile' >&2
+    compile ''
+else
     compile '-C profile-generate'
     run_mesh
     "$profdata" merge -o "$target/dist.profdata" "$scratch"/*.profraw
@@ -126,9 +132,6 @@ elif profdata=$(find_profdata); then
         [[ $registry == *' '* ]] || short_paths+=("--remap-path-prefix=$registry/=")
     done
     compile "-C profile-use=$target/dist.profdata ${short_paths[*]}"
-else
-    echo 'build.sh: llvm-profdata is not installed, so the programs are compiled without a profile' >&2
-    compile ''
 fi
 mkdir -p "$target/dist"
 cp --remove-destination --no-dereference "$programs/astromeshd" "$programs/astromeshctl" "$target/dist/"

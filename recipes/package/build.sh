@@ -20,7 +20,7 @@ cargo_deb() {
 # describe PROGRAM COMMAND...: prints what it says with --help, and the same for each of its commands, as parts of a manual page.
 describe() {
     local help command
-    help=$(tests/support/launch.sh "$(realpath "$target/dist")/$1" "${@:2}" --help)
+    help=$("$target/dist/$1" "${@:2}" --help)
     printf '.SH %s\n.nf\n' "$*"
     sed 's/\\/\\e/g; s/-/\\-/g; s/^[.'"'"']/\\\&&/' <<<"$help"
     printf '.fi\n'

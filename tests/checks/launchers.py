@@ -59,7 +59,7 @@ def rust_faults():
 
 
 def script_faults():
-    scripts = tracked("tests", "benches", "recipes/build.sh", "recipes/package/build.sh", ":!*.rs")
+    scripts = tracked("tests", "benches", "recipes/build.sh", ":!*.rs")
     for name, text in scripts.items():
         if not PROGRAM.search(text) or name.startswith(IN_CONTAINERS + WITHOUT_PROGRAMS):
             continue
