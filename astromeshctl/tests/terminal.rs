@@ -1,6 +1,8 @@
 //! What the program does on a terminal, and not in a pipe.
 
-use crate::stage::{CliOutput, EVENTS, FakeDaemon, delta, ejected, five_nodes, program};
+use crate::stage::{
+    CliOutput, EVENTS, FakeDaemon, alone, delta, ejected, five_nodes, http, json, mesh_off, program,
+};
 use lab::run_streams::{Expected, RunStream};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -240,7 +242,7 @@ fn run_shows_what_came_before_an_answer_broke_off() {
 /// A node with the agent `m`, whose runs are streams of these `events`.
 fn with_agent(events: &'static str) -> FakeDaemon {
     FakeDaemon::new(move |call| match call {
-        "GET /v1/agents" => crate::stage::http(200, br#"{"agents":[{"name":"m"}]}"#),
+        "GET /v1/agents" => http(200, br#"{"agents":[{"name":"m"}]}"#),
         _ => [EVENTS, events.as_bytes()].concat(),
     })
 }
@@ -427,7 +429,7 @@ fn run_without_a_query_is_a_conversation_with_a_model() {
 fn a_conversation_with_an_agent_is_one_session() {
     let daemon = FakeDaemon::new(|call| {
         if call == "GET /v1/agents" {
-            return crate::stage::http(200, br#"{"agents":[{"name":"m"}]}"#);
+            return http(200, br#"{"agents":[{"name":"m"}]}"#);
         }
         let event = r#"data: {"answer":"yes","session_id":"7","node":"mini"}"#;
         [EVENTS, event.as_bytes(), b"\n\ndata: [DONE]\n\n"].concat()
@@ -449,6 +451,28 @@ fn a_conversation_with_an_agent_is_one_session() {
     assert_eq!(daemon.requests()[5], last);
 }
 
+/// The list of models is incomplete in each case, and only this node has sent its servers.
+#[test]
+fn a_conversation_begins_if_a_node_that_does_not_answer_may_have_the_model() {
+    let mut away = alone();
+    away.mesh.as_mut().expect("a mesh").joined = false;
+    for (status, begins) in [(mesh_off(), true), (five_nodes(), true), (away, false)] {
+        let daemon = FakeDaemon::new(move |call| {
+            let body = match call {
+                "GET /v1/agents" => r#"{"agents":[]}"#,
+                "GET /v1/models" => {
+                    r#"{"object":"list","data":[],"has_more":false,"incomplete":true}"#
+                }
+                "GET /v1/system/status" => return http(200, &json(&status)),
+                _ => r#"{"nodes":[{"node":"gateway"}]}"#,
+            };
+            http(200, body.as_bytes())
+        });
+        let (_, output) = converse(&daemon, "", &["/bye\n"]);
+        assert_eq!(output.code, i32::from(!begins), "{output:?}");
+    }
+}
+
 #[test]
 fn no_conversation_begins_with_a_name_that_nobody_has() {
     let daemon = FakeDaemon::new(|call| {
@@ -456,7 +480,7 @@ fn no_conversation_begins_with_a_name_that_nobody_has() {
             "GET /v1/agents" => r#"{"agents":[{"name":"coder"}]}"#,
             _ => r#"{"object":"list","data":[],"has_more":false}"#,
         };
-        crate::stage::http(200, body.as_bytes())
+        http(200, body.as_bytes())
     });
     let (screen, output) = converse(&daemon, "", &[]);
     assert_eq!((screen.as_str(), output.code), ("", 1));

@@ -72,9 +72,12 @@ async fn missing(name: &str, daemon: &DaemonClient) -> Option<String> {
     ))
 }
 
-/// Whether the node knows no other node, and all models of its own servers. Its list is incomplete until it has found its mesh, which
-/// a laptop does not while it is away.
+/// Whether the list of models is incomplete only because the node has not found its mesh, as on a laptop that is away.
 async fn has_only_own_models(daemon: &DaemonClient) -> bool {
+    let mesh = daemon.status().await.ok().and_then(|it| it.status.mesh);
+    if mesh.is_none_or(|mesh| mesh.joined) {
+        return false;
+    }
     match &daemon.servers_or_empty().await.nodes[..] {
         [own] => own.models.iter().all(|server| !server.incomplete),
         _ => false,
