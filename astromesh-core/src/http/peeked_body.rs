@@ -1,8 +1,9 @@
 //! Reads the start of a body without losing it.
 
-use crate::http::{Body, BoxError};
+use crate::http::{Body, BoxError, empty};
+use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -35,6 +36,40 @@ pub async fn take_if_buffered(mut body: Body, length: u64) -> Result<Bytes, Body
         Ok(Err(trailers)) => Err(with(trailers, body)),
         Err(error) => Err(peeked(Err(error), body)),
     }
+}
+
+/// Reads about `most_bytes` of a body while `wait` runs, and returns the whole body when that has ended.
+pub async fn read_during(
+    wait: impl Future<Output = ()>,
+    mut body: Body,
+    most_bytes: usize,
+) -> Body {
+    let (mut read, mut last) = (Vec::new(), None);
+    let reading = async {
+        while read.len() < most_bytes && last.is_none() {
+            let Some(frame) = body.frame().await else {
+                body = empty();
+                break;
+            };
+            match frame.map(Frame::into_data) {
+                Ok(Ok(data)) => read.extend_from_slice(&data),
+                Ok(Err(trailers)) => last = Some(Ok(trailers)),
+                Err(error) => last = Some(Err(error)),
+            }
+        }
+        pending().await
+    };
+    tokio::select! {
+        () = wait => {}
+        () = reading => {}
+    }
+    if let Some(last) = last {
+        body = peeked(last, body);
+    }
+    if read.is_empty() {
+        return body;
+    }
+    with(Frame::data(read.into()), body)
 }
 
 /// A body whose first frame was read before.
@@ -76,7 +111,8 @@ impl hyper::body::Body for PeekedBody {
 mod tests {
     use super::*;
     use crate::http::full;
-    use http_body_util::BodyExt;
+    use std::time::Duration;
+    use tokio::time::sleep;
 
     async fn whole(body: Body) -> Bytes {
         body.collect().await.expect("whole").to_bytes()
@@ -93,6 +129,22 @@ mod tests {
             take_if_buffered(full(""), 0).await.expect("it is there"),
             ""
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_is_read_during_a_wait_stays_the_same() {
+        let wait = || sleep(Duration::from_secs(1));
+        for most_bytes in 0..7 {
+            let parts = with(Frame::data("hel".into()), full("lo"));
+            let body = read_during(wait(), parts, most_bytes).await;
+            assert_eq!(body.size_hint().exact(), Some(5));
+            assert_eq!(whole(body).await, "hello");
+            let broken = peeked(Err("it broke".into()), empty());
+            let broken = with(Frame::data("hel".into()), broken);
+            let failed = read_during(wait(), broken, most_bytes).await.collect();
+            assert_eq!(failed.await.expect_err("it fails").to_string(), "it broke");
+        }
+        assert!(read_during(wait(), empty(), 7).await.is_end_stream());
     }
 
     #[tokio::test]

@@ -23,7 +23,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const NOT_IN_MESH: &str = "is not in the mesh";
 
 /// How long a node that catches up asks its members. Afterwards it learns the list in the usual rounds.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Clients wait meanwhile, and a member may have gone. So the node asks another member after this delay, up to this limit.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);

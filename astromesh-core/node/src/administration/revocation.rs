@@ -1,7 +1,7 @@
 //! Ends the access of a client at all nodes. A node that is off or new learns that by an [`Exchange`].
 
 use crate::administration::exchange::{
-    Exchange, NOT_IN_MESH, SharedList, TIMEOUT, differing, publish,
+    CATCH_UP_TIMEOUT, Exchange, NOT_IN_MESH, SharedList, TIMEOUT, differing, publish,
 };
 use crate::administration::revocation_file::RevocationFile;
 use crate::api::call::{Call, HandlerResult, conflict, parse};
@@ -47,8 +47,10 @@ pub(crate) fn open(context: &NodeContext, access: &AccessRules) -> RevocationFil
 pub(crate) fn is_learning(app: &App, view: &View) -> bool {
     let mesh = app.mesh.as_ref();
     let own = app.access.revocations_hash();
+    // The node asks only confirmed members, and behind a firewall it never has one.
+    let is_new = app.context.lifecycle.uptime() < CATCH_UP_TIMEOUT;
     mesh.is_some_and(|mesh| mesh.catch_up.lacks(List::Revocations))
-        && differing(view, HASH, &own).next().is_some()
+        && differing(view, HASH, &own).any(|(member, _)| member.confirmed || is_new)
 }
 
 /// What the other nodes compare with their own. `None` without a key.

@@ -1,6 +1,6 @@
 //! Who waits at a node that reaches no member, for how long, and when such a node is ready.
 
-use super::{Caller, LONGEST, REVOCATIONS, millis, node};
+use super::{CHAT, Caller, LONGEST, REVOCATIONS, millis, node};
 use crate::mesh::background_calls::{administer, start_behind};
 use crate::mesh::key::client;
 use crate::support::{TestNode, eventually, get, settle};
@@ -9,12 +9,15 @@ use astromesh_core::http::{Answer, full};
 use astromeshd::Daemon;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use hyper::header::AUTHORIZATION;
 use hyper::{Method, Request};
 use lab::servers::scripted::{MockServer, text_response};
 use lab::{Link, free_address, throughout, within};
 use maia::key::Key;
 use serde_json::json;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, advance, sleep};
 
 /// The time of an answer that does not wait.
@@ -165,6 +168,35 @@ async fn a_node_that_stops_answers_the_requests_that_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_does_not_run_if_its_client_leaves_during_the_wait() {
+    let key = Key::generate();
+    for bytes in [100, 10_000, 30_000, 100_000] {
+        let server = server().await;
+        let near = node("near", Some(&key), &server).start().await;
+        let ana = Caller::new(&near, Some(&key), "ana");
+        let ask = |letter: &str| {
+            let messages = json!([{"role": "user", "content": letter.repeat(bytes)}]);
+            json!({"model": "near", "messages": messages})
+        };
+        // The client of the tests would leave with a reset, and others just close the connection.
+        let leaves = async {
+            let (body, token) = (ask("a").to_string(), ana.headers[AUTHORIZATION].to_str());
+            let (token, length) = (token.unwrap(), body.len());
+            let fields = format!("Host: x\r\nAuthorization: {token}\r\nContent-Length: {length}");
+            let request = format!("POST {CHAT} HTTP/1.1\r\n{fields}\r\n\r\n{body}");
+            let mut stream = TcpStream::connect(near.address()).await.unwrap();
+            stream.write_all(request.as_bytes()).await.unwrap();
+            sleep(millis(2_000)).await;
+        };
+        let ((), stays) = tokio::join!(leaves, ana.post(CHAT, ask("b")));
+        assert_eq!(stays.status, 200);
+        sleep(millis(1_000)).await;
+        let run: Vec<_> = server.requests().iter().map(|it| it.json()).collect();
+        assert!(run == [ask("b")], "{bytes} bytes: {} runs", run.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_first_member_that_comes_an_hour_later_stops_nothing() {
     let (key, server) = (Key::generate(), server().await);
     let (port, link) = (free_address().port(), Link::new(millis(600), 1_000));
@@ -200,6 +232,24 @@ async fn a_new_node_on_a_slow_link_is_not_ready_before_it_has_the_revocations() 
     .await;
     let revoked = Caller::new(&near, Some(&key), "revoked");
     assert_eq!(timed(revoked.chat("near")).await, (401, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_that_cannot_call_its_members_is_ready_after_15_s() {
+    let (key, server) = (Key::generate(), server().await);
+    let (port, to_far) = (free_address().port(), Link::new(millis(0), 1_000));
+    let far = node("far", Some(&key), &server).seed_url(format!("http://127.0.0.1:{port}"));
+    let far = start_behind(&to_far, far).await;
+    administer(&far, &key, REVOCATIONS, "revoked").await;
+    to_far.pause(millis(3_600_000));
+    let near = node("near", Some(&key), &server).port(port).start().await;
+    // A member that never answers comes and goes.
+    let is_listed = async || near.view().unwrap().members.len() == 2;
+    eventually("the member has called", is_listed).await;
+    assert_eq!(get(&near, "/readyz").await.status, 503);
+    sleep(millis(15_000)).await;
+    eventually("the member has called again", is_listed).await;
+    assert_eq!(get(&near, "/readyz").await.status, 200);
 }
 
 #[tokio::test(start_paused = true)]
