@@ -1,5 +1,6 @@
 //! Ollama servers that load one model with different context windows.
 
+use super::bystanders::scene::with_trusted_tls;
 use super::tls::authority;
 use crate::program;
 use crate::support::{CHAT, Reports, STEADY, TestNode, eventually, post, post_with, settle};
@@ -14,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const SMALL: u64 = 4_096;
 const LARGE: u64 = 32_768;
@@ -301,12 +302,77 @@ async fn the_small_window_answers_when_the_large_one_fails() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn a_chat_waits_only_briefly_for_the_large_window() {
+async fn the_large_window_loses_its_place_while_clients_leave_it_without_an_answer() {
     for layout in LAYOUTS {
-        for (timeout, expected) in [(40, 10), (600, 30)] {
+        for (departures, expected) in [(1, "large"), (2, "small")] {
             let small = Ollama::start("small", SMALL).await;
             let large = Ollama::start("large", LARGE).await;
-            let nodes = mesh_with_timeout(layout, &[&small, &large], timeout).await;
+            let nodes = mesh(layout, &[&small, &large]).await;
+            for person in 0..departures {
+                let word = format!("hang {person}");
+                let endless = chat(5_000).to_string().replacen("the", &word, 1);
+                let answer = timeout(Duration::from_secs(15), post(&nodes[0], CHAT, &endless));
+                assert!(answer.await.is_err());
+                sleep(Duration::from_secs(1)).await;
+            }
+            let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+            let last = servers.last().unwrap();
+            assert_eq!(last, expected, "{departures}, {layout:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn only_a_request_of_the_node_shows_that_a_window_has_become_smaller() {
+    for layout in LAYOUTS {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&small, &large]).await;
+        // Another program calls Ollama itself, with `num_ctx`.
+        large.loaded.store(SMALL / 2, Ordering::Relaxed);
+        sleep(REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["large"], "{layout:?}");
+
+        large.settings.window.store(SMALL / 2, Ordering::Relaxed);
+        answering(&nodes[0], CHAT, &chat(5_000)).await;
+        sleep(REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["small"], "{layout:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_own_server_behind_https_gets_its_share_of_long_chats() {
+    with_trusted_tls(async |tls| {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(Layout::Gateway, &[&small, &large]).await;
+        let vllm = Mock::with_tls(&[], tls.clone()).await;
+        let list = r#"{"data":[{"id":"m:latest","owned_by":"vllm"}]}"#;
+        vllm.respond_to_list_with(vec![answer(200, list)]);
+        let completion = r#"{"choices":[{"message":{"content":"vllm"},"finish_reason":"stop"}]}"#;
+        vllm.respond_with(vec![answer(200, completion)]);
+        let provider = format!("{{name: vllm, base_url: 'https://{}/v1'}}", vllm.address);
+        let rack = TestNode::new("rack").mesh(STEADY).seed(&nodes[0]);
+        let _rack = rack.provider(&provider).start().await;
+        sleep(REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert!(servers.ends_with(&["vllm".to_owned()]), "{servers:?}");
+        assert!(!servers.contains(&"small".to_owned()), "{servers:?}");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_chat_waits_only_briefly_for_the_large_window() {
+    for layout in LAYOUTS {
+        for (seconds, expected) in [(40, 10), (600, 30)] {
+            let small = Ollama::start("small", SMALL).await;
+            let large = Ollama::start("large", LARGE).await;
+            let nodes = mesh_with_timeout(layout, &[&small, &large], seconds).await;
             let waited = wait_beside_an_endless_chat(&nodes[0], "small", layout).await;
             assert_eq!(waited, expected, "{layout:?}");
         }

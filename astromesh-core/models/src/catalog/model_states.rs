@@ -56,6 +56,8 @@ struct LastAnswers {
     /// The window that each model had when it was last in memory for other requests. Ollama does not say it before it loads the model.
     /// A restart can change it.
     default_windows: BTreeMap<String, u64>,
+    /// The keys of those that have answered a request without a window since `loaded` was stored.
+    used_by_default: BTreeSet<String>,
     /// Whether all models have left the memory before their time.
     may_have_restarted: bool,
 }
@@ -156,6 +158,14 @@ impl ModelStates {
         }
     }
 
+    /// The model has answered a request without a window of its own, so it now has the default one.
+    pub(crate) fn record_default_use(&self, model: &str) {
+        let mut answers = self.0.lock();
+        if find(&answers.default_windows, model).is_some() {
+            answers.used_by_default.insert(names::key(model));
+        }
+    }
+
     /// Marks a model as loaded after its first answer, and asks for a new list. Ollama does not list a model while it loads it, and an
     /// idle server would not be asked again soon.
     pub(crate) fn finish_loading(&self, model: &str, window: Option<u64>) {
@@ -236,8 +246,12 @@ impl LastAnswers {
     }
 
     /// Takes the windows from the models in memory, and forgets those of deleted models.
+    ///
+    /// Another program may have chosen the window. The next long chat corrects one that is too large, but would avoid one that is too
+    /// small. So only a request of this node lowers a known window.
     fn remember_default_windows(&mut self) {
         let Some(loaded) = &self.loaded else { return };
+        let used_by_default = std::mem::take(&mut self.used_by_default);
         self.default_windows
             .retain(|name, _| self.models.contains_key(name) || loaded.contains_key(name));
         for (name, entry) in loaded {
@@ -245,7 +259,10 @@ impl LastAnswers {
             if let Some(window) = window.filter(|window| *window > 0)
                 && !self.has_own_window(name)
             {
-                self.default_windows.insert(name.clone(), window);
+                let known = self.default_windows.entry(name.clone()).or_default();
+                if window > *known || used_by_default.contains(&names::key(name)) {
+                    *known = window;
+                }
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::fit::ServerFit;
 const BYTES_PER_TOKEN: usize = 4;
 
 /// Whether a `server` comes after others for the request because of context windows. `windows` returns those of all servers that are ready
-/// for it, and cost nothing.
+/// for it, cost nothing, and have not been [abandoned](crate::health::record::HealthRecord::is_abandoned).
 pub(crate) fn comes_later(
     server: &ServerFit,
     request: &ModelRequest,
@@ -24,7 +24,7 @@ pub(crate) fn comes_later(
     let is_passed_over = match server.default_window {
         Some(own) => exceeds(request, own) && windows().iter().any(|other| *other > own),
         // A service that may cost money must not get the share of the smaller windows.
-        None if server.uses_tls => {
+        None if server.uses_tls && !server.is_known_product => {
             let windows = windows();
             let (smallest, largest) = (windows.iter().min(), windows.iter().max());
             smallest != largest && smallest.is_some_and(|window| exceeds(request, *window))

@@ -144,7 +144,9 @@ impl ModelTarget<'_> {
         }
         let windows = || {
             let nodes = self.candidates();
-            let fits = nodes.iter().filter_map(|node| self.unpaid_fit(&node));
+            let histories = &self.models.nodes;
+            let answering = (nodes.iter()).filter(|it| !histories.history(it.id()).is_abandoned());
+            let fits = answering.filter_map(|node| self.unpaid_fit(&node));
             fits.filter_map(|fit| fit.best.default_window).collect()
         };
         context_window::comes_later(&fit.best, &self.request, &self.providers().client, windows)

@@ -551,6 +551,11 @@ impl HealthRecord {
         self.state.lock().left.contains(request, now)
     }
 
+    /// Whether clients keep leaving without an answer, so that the server may hang. One may just have pressed Stop.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.state.lock().left.departures() >= 2
+    }
+
     /// Whether such requests have failed here and not worked since.
     pub(crate) fn is_in_doubt(&self, wanted: &Wanted) -> bool {
         let state = self.state.lock();

@@ -260,6 +260,9 @@ impl Provider {
     /// The model has answered, so it is in memory.
     fn record_loaded(&self, client: &ProviderClient, wanted: &Wanted, must_load: bool) {
         let (model, window) = (&self.catalog.id_of(&wanted.model), &wanted.window);
+        if window.is_none() {
+            self.catalog.states.record_default_use(model);
+        }
         if must_load && self.catalog.states.is_loading() || self.catalog.states.must_load(model) {
             self.catalog.states.finish_loading(model, *window);
             self.catalog.update_description();

@@ -238,7 +238,9 @@ impl Providers {
         fit: &ServerFit,
     ) -> bool {
         let windows = || {
-            let fits = self.ready(wanted, worst).map(|(_, other)| other);
+            let ready = self.ready(wanted, worst);
+            let answering = ready.filter(|(other, _)| !other.health.record.is_abandoned());
+            let fits = answering.map(|(_, other)| other);
             let equals = fits.filter(|other| other.is_fallback == fit.is_fallback);
             equals.filter_map(|other| other.default_window).collect()
         };
@@ -313,10 +315,14 @@ impl Providers {
             .any(|(_, fit)| fit.is_paid_fallback())
     }
 
-    /// Whether another server than the provider `name` lists the model of a request, and is ready for it.
-    pub(crate) fn has_other_server(&self, name: &str, wanted: &Wanted) -> bool {
-        let mut ready = self.ready(wanted, NameMatch::Variant);
-        ready.any(|(other, _)| other.name() != name)
+    /// The fits of the servers beside the provider `name` that list the model of a request, and are ready for it.
+    pub(crate) fn other_fits(
+        &self,
+        name: &str,
+        wanted: &Wanted,
+    ) -> impl Iterator<Item = ServerFit> {
+        let ready = self.ready(wanted, NameMatch::Variant);
+        ready.filter_map(move |(other, fit)| (other.name() != name).then_some(fit))
     }
 
     /// Such a request has failed at a second server: see [`HealthRecord::excuse_error`](crate::health::record::HealthRecord::excuse_error).
@@ -394,6 +400,7 @@ impl Providers {
             warm_up: 0,
             swap: 0,
             uses_tls: false,
+            is_known_product: false,
             default_window: None,
         });
         NodeFit::of(fits.chain(echo.map(|fit| (fit, Some(SlotWeight::new(None, true))))))

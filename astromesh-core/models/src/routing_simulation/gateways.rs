@@ -108,7 +108,9 @@ impl Simulation {
                 recorder: None,
                 lifecycle,
                 is_in_mesh: false,
-                has_other_server: Arc::new(move |name, wanted| all.has_other_server(name, wanted)),
+                has_other_server: Arc::new(move |name, wanted| {
+                    all.other_fits(name, wanted).next().is_some()
+                }),
             },
             headers,
             &mut model_use,
@@ -131,7 +133,8 @@ impl Simulation {
         let start = Instant::now();
         let check = async |(gateway, place): (&Providers, usize)| loop {
             let (provider, is_busy) = gateway.checks().nth(place).expect("it is one of them");
-            let has_other = |wanted: &_| gateway.has_other_server(provider.name(), wanted);
+            let has_other =
+                |wanted: &_| gateway.other_fits(provider.name(), wanted).next().is_some();
             provider.review_slots(has_other);
             if provider.stalls.check_progress(&gateway.client, has_other)
                 && (provider.status().trouble).is_some_and(|it| it.starts_with("has stalled"))

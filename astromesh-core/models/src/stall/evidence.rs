@@ -16,8 +16,8 @@ const LONG_SILENCE: Duration = Duration::from_secs(30);
 /// The time that a probe gets if the silence may have a harmless cause that this node cannot see.
 pub(super) const DOUBTFUL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long prompts explain a silence at most, until the node has seen the server read one.
-const UNMEASURED_READING: Duration = Duration::from_secs(90);
+/// How long prompts explain a silence at most, unless the server has shown that it needs over half of this for them.
+const LONGEST_READING: Duration = Duration::from_secs(90);
 
 /// So many different streams do not fall silent in the same moment by chance, even if they fill the server.
 const ENOUGH_STREAMS: usize = 3;
@@ -143,9 +143,12 @@ impl Silence<'_> {
         let sent = blockers.iter().map(|request| request.sent);
         let prefills: Duration = prompts().map(|it| experience.longest_prefill(it)).sum();
         let start = sent.fold(self.since, Instant::max);
-        // Without a sample, the worst case would keep clients from the fallback of a hung server for half an hour.
         let likely: Option<Duration> = prompts().map(|it| experience.likely_prefill(it)).sum();
-        let reading = likely.unwrap_or(prefills.min(UNMEASURED_READING));
+        // The worst case would keep clients from the fallback of a hung server for half an hour.
+        let so_far: Duration = prompts().map(|it| experience.prefill_so_far(it)).sum();
+        let reading = likely
+            .unwrap_or(prefills)
+            .min(LONGEST_READING.max(2 * so_far));
         Some(Suspicion {
             probed: probed.clone(),
             avoid_at: now + timeout,

@@ -112,6 +112,11 @@ impl Experience {
         (self.prefill_samples > 0).then(|| self.prefill_at_most(tokens, Some(measured)))
     }
 
+    /// How long it needs at the slowest rate so far. Zero without a sample.
+    pub(super) fn prefill_so_far(&self, tokens: usize) -> Duration {
+        self.gap().mul_f64(self.slowest_prefill * tokens as f64)
+    }
+
     fn prefill_at_most(&self, tokens: usize, measured: Option<f64>) -> Duration {
         let Some(gap) = self.gap else {
             return UNKNOWN_PREFILL.mul_f64(tokens as f64);

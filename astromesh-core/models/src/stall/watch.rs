@@ -67,12 +67,12 @@ impl StallWatch {
         self.is_wanted.store(true, Ordering::Relaxed);
     }
 
-    /// Looks at the progress of the requests, and sends a probe if that is due. `has_other` says whether another server is ready for a
-    /// request. Returns whether other nodes should know of a change.
+    /// Looks at the progress of the requests, and sends a probe if that is due. `has_unpaid` says whether another server than a paid
+    /// fallback is ready for a request. Returns whether other nodes should know of a change.
     pub(crate) fn check_progress(
         &self,
         client: &ProviderClient,
-        has_other: impl Fn(&Wanted) -> bool,
+        has_unpaid: impl Fn(&Wanted) -> bool,
     ) -> bool {
         let server = Server {
             name: self.endpoint.name(),
@@ -89,8 +89,9 @@ impl StallWatch {
             });
             wait_for_reaction(client.clone(), probe, expiry)
         };
-        // Other servers have a free slot for a probe while a request hangs.
-        let has_spare = |model: &str| is_ollama() && has_other(&Wanted::chat(model));
+        // Other servers have a free slot for a probe while a request hangs. Other programs may be using an Ollama, and
+        // that is no reason to pay.
+        let has_spare = |model: &str| is_ollama() && has_unpaid(&Wanted::chat(model));
         let finding = self
             .detector
             .check(&server, |model| self.capacity(model), has_spare, probe);

@@ -13,7 +13,7 @@ use lab::servers::engine::{self, Kind};
 use lab::servers::known_errors::KnownError;
 use lab::servers::raw::{Step, answer, end, part, stream};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -195,6 +195,58 @@ async fn a_slow_prompt_moves_no_chat_and_a_hung_engine_does() {
             );
             join_all(nodes.into_iter().map(Daemon::kill)).await;
         }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_prompt_explains_a_silence_for_twice_its_usual_time() {
+    with_trusted_tls(async |tls| {
+        // The server has needed a minute for half of the prompt.
+        for (seconds, is_paid) in [(200, false), (270, true)] {
+            let own = engine::Server::start(Kind::LlamaCpp, 4).await;
+            let paid = Server::paid(tls).await;
+            let nodes = start_nodes(0, &[own.provider("own", "")], &paid).await;
+            assert_eq!(chats::ask_all(&nodes[0], &["write"]).await, 1);
+            let earlier = "read ".repeat(2_000);
+            assert_eq!(chats::ask_all(&nodes[0], &[&earlier]).await, 1);
+            own.engine.block();
+            let later = async {
+                sleep(seconds * SECOND).await;
+                let body = chats::chat("m", "greet").to_string();
+                drop(timeout(10 * SECOND, post(&nodes[0], CHAT, &body)).await);
+            };
+            let body = chats::chat("m", &"more ".repeat(4_000)).to_string();
+            let first = timeout((seconds + 20) * SECOND, open(&nodes[0], CHAT, &body));
+            drop(tokio::join!(first, later));
+            assert_eq!(paid.lucky_runs() > 0, is_paid, "after {seconds} s");
+            join_all(nodes.into_iter().map(Daemon::kill)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_chat_is_paid_for_because_others_have_left_an_ollama_that_another_program_uses() {
+    with_trusted_tls(async |tls| {
+        let own = engine::Server::start(Kind::Ollama, 1).await;
+        let paid = Server::paid(tls).await;
+        let nodes = start_nodes(0, &[own.provider("own", "")], &paid).await;
+        assert_eq!(chats::ask_all(&nodes[0], &["write"; 2]).await, 2);
+        own.engine.block();
+        for person in ["ana", "bob"] {
+            let body = chats::chat("m", &format!("greet {person}")).to_string();
+            let answer = timeout(12 * SECOND, post(&nodes[0], CHAT, &body)).await;
+            assert!(answer.is_err());
+        }
+        sleep(15 * SECOND).await;
+        let other_program = async {
+            sleep(10 * SECOND).await;
+            own.engine.unblock();
+        };
+        let body = chats::chat("m", "greet eve").to_string();
+        let (answer, ()) = tokio::join!(post(&nodes[0], CHAT, &body), other_program);
+        assert_eq!((answer.status.as_u16(), paid.lucky_runs()), (200, 0));
     })
     .await;
 }

@@ -11,7 +11,11 @@ const MAX_LEFT: usize = 64;
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub(super) struct LeftClients(Vec<LeftClient>);
+pub(super) struct LeftClients {
+    recent: Vec<LeftClient>,
+    /// How often a client has left since the last answer.
+    departures: usize,
+}
 
 /// A client that has left before its answer began.
 #[derive(Debug)]
@@ -29,7 +33,8 @@ impl LeftClient {
 
 impl LeftClients {
     pub(super) fn add(&mut self, try_id: u64, now: Instant) {
-        let left = &mut self.0;
+        self.departures = self.departures.saturating_add(1);
+        let left = &mut self.recent;
         left.retain(|client| client.try_id != try_id && client.is_recent(now));
         if left.len() >= MAX_LEFT {
             left.remove(0);
@@ -38,15 +43,20 @@ impl LeftClients {
     }
 
     pub(super) fn contains(&self, request: &ModelRequest, now: Instant) -> bool {
-        if self.0.is_empty() {
+        if self.recent.is_empty() {
             return false;
         }
         let try_id = request.try_id();
-        let mut left = self.0.iter();
+        let mut left = self.recent.iter();
         left.any(|client| client.try_id == try_id && client.is_recent(now))
     }
 
+    pub(super) fn departures(&self) -> usize {
+        self.departures
+    }
+
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        self.recent.clear();
+        self.departures = 0;
     }
 }
