@@ -16,7 +16,7 @@ use lab::{Link, free_address, throughout, within};
 use maia::key::Key;
 use serde_json::json;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, advance, sleep};
 
@@ -40,6 +40,17 @@ async fn timed(answer: impl Future<Output = Answer>) -> (u16, bool) {
     let status = answer.await.status.as_u16();
     assert!(asked.elapsed() <= LONGEST, "{:?}", asked.elapsed());
     (status, asked.elapsed() > AT_ONCE)
+}
+
+/// Sends the head of a chat with a body of this `length`, and with `more` fields.
+async fn send_head(node: &Daemon, caller: &Caller, length: usize, more: &str) -> TcpStream {
+    let token = caller.headers[AUTHORIZATION].to_str().unwrap();
+    let fields = format!("Host: x\r\nAuthorization: {token}\r\nContent-Length: {length}\r\n");
+    let head = format!("POST {CHAT} HTTP/1.1\r\n{fields}{more}\r\n");
+    let mut stream = TcpStream::connect(node.address()).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    stream.write_all(head.as_bytes()).await.unwrap();
+    stream
 }
 
 async fn is_incomplete(node: &Daemon) -> bool {
@@ -180,12 +191,9 @@ async fn a_request_does_not_run_if_its_client_leaves_during_the_wait() {
         };
         // The client of the tests would leave with a reset, and others just close the connection.
         let leaves = async {
-            let (body, token) = (ask("a").to_string(), ana.headers[AUTHORIZATION].to_str());
-            let (token, length) = (token.unwrap(), body.len());
-            let fields = format!("Host: x\r\nAuthorization: {token}\r\nContent-Length: {length}");
-            let request = format!("POST {CHAT} HTTP/1.1\r\n{fields}\r\n\r\n{body}");
-            let mut stream = TcpStream::connect(near.address()).await.unwrap();
-            stream.write_all(request.as_bytes()).await.unwrap();
+            let body = ask("a").to_string();
+            let mut stream = send_head(&near, &ana, body.len(), "").await;
+            stream.write_all(body.as_bytes()).await.unwrap();
             sleep(millis(2_000)).await;
         };
         let ((), stays) = tokio::join!(leaves, ana.post(CHAT, ask("b")));
@@ -194,6 +202,17 @@ async fn a_request_does_not_run_if_its_client_leaves_during_the_wait() {
         let run: Vec<_> = server.requests().iter().map(|it| it.json()).collect();
         assert!(run == [ask("b")], "{bytes} bytes: {} runs", run.len());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_does_not_ask_for_a_body_that_will_be_refused() {
+    let (key, server) = (Key::generate(), server().await);
+    let near = node("near", Some(&key), &server).start().await;
+    let ana = Caller::new(&near, Some(&key), "ana");
+    let mut stream = send_head(&near, &ana, 4_000_000_000, "Expect: 100-continue\r\n").await;
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 413");
 }
 
 #[tokio::test(start_paused = true)]
