@@ -29,8 +29,6 @@ pub(crate) struct ServerFit {
     /// What it may have to remove from its memory.
     pub(crate) swap: u8,
     pub(crate) uses_tls: bool,
-    /// Whether its list names a program that people run themselves, such as vLLM.
-    pub(crate) is_known_product: bool,
     /// The context window in tokens that an Ollama server gives the model by default, if that is known.
     pub(crate) default_window: Option<u64>,
 }
@@ -114,7 +112,6 @@ impl ServerFit {
                 .url
                 .as_ref()
                 .is_some_and(|url| url.starts_with("https:")),
-            is_known_product: !product(&server.models).owners.is_empty(),
             default_window: server.default_windows.get(listed).copied(),
         })
     }
@@ -230,7 +227,6 @@ impl NodeFit {
             warm_up: 0,
             swap: 0,
             uses_tls: false,
-            is_known_product: false,
             default_window: None,
         },
         servers: 1,

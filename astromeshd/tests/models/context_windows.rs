@@ -1,6 +1,5 @@
 //! Ollama servers that load one model with different context windows.
 
-use super::bystanders::scene::with_trusted_tls;
 use super::tls::authority;
 use crate::program;
 use crate::support::{CHAT, Reports, STEADY, TestNode, eventually, post, post_with, settle};
@@ -304,10 +303,12 @@ async fn the_small_window_answers_when_the_large_one_fails() {
 #[ignore = "slow"]
 async fn the_large_window_loses_its_place_while_clients_leave_it_without_an_answer() {
     for layout in LAYOUTS {
-        for (departures, expected) in [(1, "large"), (2, "small")] {
+        for (departures, first, expected) in [(1, 0, "large"), (2, 0, "small"), (2, 1, "small")] {
             let small = Ollama::start("small", SMALL).await;
             let large = Ollama::start("large", LARGE).await;
-            let nodes = mesh(layout, &[&small, &large]).await;
+            let mut servers = [&small, &large];
+            servers.swap(0, first);
+            let nodes = mesh(layout, &servers).await;
             for person in 0..departures {
                 let word = format!("hang {person}");
                 let endless = chat(5_000).to_string().replacen("the", &word, 1);
@@ -317,7 +318,7 @@ async fn the_large_window_loses_its_place_while_clients_leave_it_without_an_answ
             }
             let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
             let last = servers.last().unwrap();
-            assert_eq!(last, expected, "{departures}, {layout:?}");
+            assert_eq!(last, expected, "{departures}, {first}, {layout:?}");
         }
     }
 }
@@ -329,6 +330,8 @@ async fn only_a_request_of_the_node_shows_that_a_window_has_become_smaller() {
         let small = Ollama::start("small", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
         let nodes = mesh(layout, &[&small, &large]).await;
+        answering(&nodes[0], CHAT, &chat(5_000)).await;
+        sleep(Duration::from_secs(2)).await;
         // Another program calls Ollama itself, with `num_ctx`.
         large.loaded.store(SMALL / 2, Ordering::Relaxed);
         sleep(REFRESH).await;
@@ -341,28 +344,6 @@ async fn only_a_request_of_the_node_shows_that_a_window_has_become_smaller() {
         let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
         assert_eq!(servers, ["small"], "{layout:?}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_own_server_behind_https_gets_its_share_of_long_chats() {
-    with_trusted_tls(async |tls| {
-        let small = Ollama::start("small", SMALL).await;
-        let large = Ollama::start("large", LARGE).await;
-        let nodes = mesh(Layout::Gateway, &[&small, &large]).await;
-        let vllm = Mock::with_tls(&[], tls.clone()).await;
-        let list = r#"{"data":[{"id":"m:latest","owned_by":"vllm"}]}"#;
-        vllm.respond_to_list_with(vec![answer(200, list)]);
-        let completion = r#"{"choices":[{"message":{"content":"vllm"},"finish_reason":"stop"}]}"#;
-        vllm.respond_with(vec![answer(200, completion)]);
-        let provider = format!("{{name: vllm, base_url: 'https://{}/v1'}}", vllm.address);
-        let rack = TestNode::new("rack").mesh(STEADY).seed(&nodes[0]);
-        let _rack = rack.provider(&provider).start().await;
-        sleep(REFRESH).await;
-        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
-        assert!(servers.ends_with(&["vllm".to_owned()]), "{servers:?}");
-        assert!(!servers.contains(&"small".to_owned()), "{servers:?}");
-    })
-    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -399,7 +380,7 @@ async fn wait_beside_an_endless_chat(node: &Daemon, server: &str, layout: Layout
 }
 
 #[tokio::test]
-async fn a_small_window_sends_no_chat_to_a_paid_service() {
+async fn a_small_window_does_not_change_the_share_of_an_https_server() {
     for is_fallback in [true, false] {
         let small = Ollama::start("small", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
@@ -444,10 +425,14 @@ async fn a_small_window_sends_no_chat_to_a_paid_service() {
         })
         .await;
 
-        assert_eq!(answering(&gateway, CHAT, &chat(5_000)).await, ["large"]);
+        let servers = answering(&gateway, CHAT, &chat(5_000)).await;
         if is_fallback {
+            assert_eq!(servers, ["large"]);
             large.fails.store(true, Ordering::Relaxed);
             assert_eq!(answering(&gateway, CHAT, &chat(5_000)).await, ["small"]);
+        } else {
+            // It may as well be an own server. Each keeps its share.
+            assert_eq!(servers, ["large", "paid", "small"]);
         }
     }
 }

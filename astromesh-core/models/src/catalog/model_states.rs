@@ -56,7 +56,7 @@ struct LastAnswers {
     /// The window that each model had when it was last in memory for other requests. Ollama does not say it before it loads the model.
     /// A restart can change it.
     default_windows: BTreeMap<String, u64>,
-    /// The keys of those that have answered a request without a window since `loaded` was stored.
+    /// The keys of those that have answered a request without a window since the server was last asked for `loaded`.
     used_by_default: BTreeSet<String>,
     /// Whether all models have left the memory before their time.
     may_have_restarted: bool,
@@ -70,6 +70,8 @@ impl ModelStates {
         let max_age = match is_busy {
             Some(true) => BUSY_TTL,
             _ if answers.is_loading => BUSY_TTL,
+            // Later, another program may have loaded the model with its own window.
+            Some(false) if !answers.used_by_default.is_empty() => BUSY_TTL,
             Some(false) => IDLE_TTL,
             None => TTL,
         };
@@ -101,6 +103,8 @@ impl ModelStates {
     /// meanwhile, the response may lack it and is dropped.
     pub(crate) async fn update_loaded(&self, request: impl Future<Output = Option<Bytes>>) {
         let finished_loads = self.0.lock().finished_loads;
+        // The response may be older than an answer that comes meanwhile.
+        let used_by_default = std::mem::take(&mut self.0.lock().used_by_default);
         let list = request.await;
         let mut answers = self.0.lock();
         if answers.finished_loads == finished_loads {
@@ -111,7 +115,7 @@ impl ModelStates {
                 answers.default_windows.clear();
             }
             (answers.loaded, answers.is_loading) = (loaded, false);
-            answers.remember_default_windows();
+            answers.remember_default_windows(&used_by_default);
         }
     }
 
@@ -249,9 +253,8 @@ impl LastAnswers {
     ///
     /// Another program may have chosen the window. The next long chat corrects one that is too large, but would avoid one that is too
     /// small. So only a request of this node lowers a known window.
-    fn remember_default_windows(&mut self) {
+    fn remember_default_windows(&mut self, used_by_default: &BTreeSet<String>) {
         let Some(loaded) = &self.loaded else { return };
-        let used_by_default = std::mem::take(&mut self.used_by_default);
         self.default_windows
             .retain(|name, _| self.models.contains_key(name) || loaded.contains_key(name));
         for (name, entry) in loaded {
@@ -314,4 +317,28 @@ fn find<'a, T>(entries: &'a BTreeMap<String, T>, name: &str) -> Option<&'a T> {
             .find(|(other, _)| names::is_same(other, name))
     };
     entries.get(name).or_else(|| Some(same()?.1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(window: u64) -> Bytes {
+        format!(r#"{{"models":[{{"name":"m","context_length":{window}}}]}}"#).into()
+    }
+
+    #[tokio::test]
+    async fn a_list_that_was_requested_before_an_answer_lowers_no_window() {
+        let states = ModelStates::default();
+        let window = || states.0.lock().default_windows["m"];
+        states.update_loaded(async { Some(list(32_768)) }).await;
+        let overtaken = async {
+            states.record_default_use("m");
+            Some(list(2_048))
+        };
+        states.update_loaded(overtaken).await;
+        assert_eq!(window(), 32_768);
+        states.update_loaded(async { Some(list(8_192)) }).await;
+        assert_eq!(window(), 8_192);
+    }
 }

@@ -10,28 +10,26 @@ use crate::fit::ServerFit;
 /// As in English. Code and other languages have fewer, but with a lower number, prompts that fit would wait beside an idle server.
 const BYTES_PER_TOKEN: usize = 4;
 
-/// Whether a `server` comes after others for the request because of context windows. `windows` returns those of all servers that are ready
-/// for it, cost nothing, and have not been [abandoned](crate::health::record::HealthRecord::is_abandoned).
+/// Whether a `server` comes after others for the request because of context windows. `others` returns the servers that are ready for it,
+/// without paid fallbacks, and without those that clients have [abandoned](crate::health::record::HealthRecord::is_abandoned).
 pub(crate) fn comes_later(
     server: &ServerFit,
     request: &ModelRequest,
     client: &ProviderClient,
-    windows: impl FnOnce() -> Vec<u64>,
+    others: impl FnOnce() -> Vec<ServerFit>,
 ) -> bool {
-    let Some(wait) = &request.window_wait else {
+    let (Some(wait), Some(own)) = (&request.window_wait, server.default_window) else {
         return false;
     };
-    let is_passed_over = match server.default_window {
-        Some(own) => exceeds(request, own) && windows().iter().any(|other| *other > own),
-        // A service that may cost money must not get the share of the smaller windows.
-        None if server.uses_tls && !server.is_known_product => {
-            let windows = windows();
-            let (smallest, largest) = (windows.iter().min(), windows.iter().max());
-            smallest != largest && smallest.is_some_and(|window| exceeds(request, *window))
-        }
-        None => false,
-    };
-    is_passed_over && !wait.is_over(client.first_byte_timeout, &client.changes)
+    if !exceeds(request, own) {
+        return false;
+    }
+    let others = others();
+    // A paid service must not get the share of the smaller window, and an own server must not lose its share. HTTPS may be either.
+    let may_cost = |other: &ServerFit| other.uses_tls && other.default_window.is_none();
+    others.iter().any(|other| other.default_window > Some(own))
+        && !others.iter().any(may_cost)
+        && !wait.is_over(client.first_byte_timeout, &client.changes)
 }
 
 /// Whether the text of the prompt probably has more tokens than the `window`.

@@ -142,14 +142,20 @@ impl ModelTarget<'_> {
         if self.request.was_refused || !self.fits.lock().has_default_window {
             return false;
         }
-        let windows = || {
+        let others = || {
             let nodes = self.candidates();
-            let histories = &self.models.nodes;
-            let answering = (nodes.iter()).filter(|it| !histories.history(it.id()).is_abandoned());
+            let answering = nodes.iter().filter(|node| !self.is_abandoned(node));
             let fits = answering.filter_map(|node| self.unpaid_fit(&node));
-            fits.filter_map(|fit| fit.best.default_window).collect()
+            fits.map(|fit| fit.best).collect()
         };
-        context_window::comes_later(&fit.best, &self.request, &self.providers().client, windows)
+        context_window::comes_later(&fit.best, &self.request, &self.providers().client, others)
+    }
+
+    fn is_abandoned(&self, node: &Candidate<'_>) -> bool {
+        match node.is_local {
+            true => self.providers().are_abandoned(&self.wanted),
+            false => self.models.nodes.history(node.id()).is_abandoned(),
+        }
     }
 
     fn candidates(&self) -> Candidates {

@@ -237,14 +237,14 @@ impl Providers {
         worst: NameMatch,
         fit: &ServerFit,
     ) -> bool {
-        let windows = || {
+        let others = || {
             let ready = self.ready(wanted, worst);
             let answering = ready.filter(|(other, _)| !other.health.record.is_abandoned());
             let fits = answering.map(|(_, other)| other);
             let equals = fits.filter(|other| other.is_fallback == fit.is_fallback);
-            equals.filter_map(|other| other.default_window).collect()
+            equals.collect()
         };
-        context_window::comes_later(fit, request, &self.client, windows)
+        context_window::comes_later(fit, request, &self.client, others)
     }
 
     /// Paid services and local servers do not share the work. The kind of the first provider in the file gets it.
@@ -313,6 +313,12 @@ impl Providers {
         let chat = Wanted::chat(&wanted.model);
         self.fitting(&chat, worst)
             .any(|(_, fit)| fit.is_paid_fallback())
+    }
+
+    /// Whether clients keep leaving a server that has the model of a request.
+    pub(crate) fn are_abandoned(&self, wanted: &Wanted) -> bool {
+        let mut servers = self.fitting(wanted, NameMatch::Variant);
+        servers.any(|(provider, _)| provider.health.record.is_abandoned())
     }
 
     /// The fits of the servers beside the provider `name` that list the model of a request, and are ready for it.
@@ -400,7 +406,6 @@ impl Providers {
             warm_up: 0,
             swap: 0,
             uses_tls: false,
-            is_known_product: false,
             default_window: None,
         });
         NodeFit::of(fits.chain(echo.map(|fit| (fit, Some(SlotWeight::new(None, true))))))
