@@ -57,7 +57,7 @@ pub async fn read_during(
                 Err(error) => last = Some(Err(error)),
             }
         }
-        pending().await
+        pending::<()>().await;
     };
     tokio::select! {
         () = wait => {}
