@@ -56,7 +56,7 @@ struct LastAnswers {
     /// The window that each model had when it was last in memory for other requests. Ollama does not say it before it loads the model.
     /// A restart can change it.
     default_windows: BTreeMap<String, u64>,
-    /// The keys of those that have answered a request without a window since the server was last asked for `loaded`.
+    /// The models that have answered a request without `num_ctx` since the last `GET /api/ps`, by their keys.
     used_by_default: BTreeSet<String>,
     /// Whether all models have left the memory before their time.
     may_have_restarted: bool,
@@ -251,8 +251,8 @@ impl LastAnswers {
 
     /// Takes the windows from the models in memory, and forgets those of deleted models.
     ///
-    /// Another program may have chosen the window. The next long chat corrects one that is too large, but would avoid one that is too
-    /// small. So only a request of this node lowers a known window.
+    /// Another program may have loaded a model with a small `num_ctx`. Long chats would then avoid this server, and never correct the
+    /// value. So a known window is lowered only after a request of this node.
     fn remember_default_windows(&mut self, used_by_default: &BTreeSet<String>) {
         let Some(loaded) = &self.loaded else { return };
         self.default_windows

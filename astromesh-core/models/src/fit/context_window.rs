@@ -10,8 +10,8 @@ use crate::fit::ServerFit;
 /// As in English. Code and other languages have fewer, but with a lower number, prompts that fit would wait beside an idle server.
 const BYTES_PER_TOKEN: usize = 4;
 
-/// Whether a `server` comes after others for the request because of context windows. `others` returns the servers that are ready for it,
-/// without paid fallbacks, and without those that clients have [abandoned](crate::health::record::HealthRecord::is_abandoned).
+/// Whether a `server` comes after others for the request because of context windows. `others` returns the servers that are ready for it.
+/// It leaves out paid fallbacks and [abandoned](crate::health::record::HealthRecord::is_abandoned) servers.
 pub(crate) fn comes_later(
     server: &ServerFit,
     request: &ModelRequest,
