@@ -2,7 +2,9 @@
 
 use super::tls::authority;
 use crate::program;
-use crate::support::{CHAT, Reports, STEADY, TestNode, eventually, post, post_with, settle};
+use crate::support::{
+    CHAT, Reports, STEADY, TestNode, eventually, header_map, post, post_with, settle,
+};
 use astromeshd::Daemon;
 use futures_util::future::join_all;
 use hyper::Method;
@@ -321,6 +323,27 @@ async fn the_large_window_loses_its_place_while_clients_leave_it_without_an_answ
             assert_eq!(last, expected, "{departures}, {first}, {layout:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_large_window_keeps_its_place_if_clients_leave_another_server_of_its_node() {
+    let large = Ollama::start("large", LARGE).await;
+    let beside = Ollama::start("beside", SMALL).await;
+    let small = Ollama::start("small", SMALL).await;
+    let nodes = mesh(Layout::OneNode, &[&large, &beside]).await;
+    let other = TestNode::new("other").mesh(STEADY).seed(&nodes[0]);
+    let _other = other.provider(&small.provider()).start().await;
+    nodes[0].get_json("/v1/models").await;
+    sleep(REFRESH).await;
+    let url = nodes[0].url();
+    for word in ["hang ana", "hang bob"] {
+        let endless = chat(1).to_string().replacen("the", word, 1);
+        let headers = header_map(&[("x-astromesh-provider", "beside")]);
+        let answer = post_with(&url, CHAT, &endless, headers);
+        assert!(timeout(Duration::from_secs(2), answer).await.is_err());
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(answering(&nodes[0], CHAT, &chat(5_000)).await, ["large"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -153,7 +153,7 @@ impl ModelTarget<'_> {
 
     fn is_abandoned(&self, node: &Candidate<'_>) -> bool {
         match node.is_local {
-            true => self.providers().are_abandoned(&self.wanted),
+            true => self.providers().is_largest_abandoned(&self.wanted),
             false => self.models.nodes.history(node.id()).is_abandoned(),
         }
     }

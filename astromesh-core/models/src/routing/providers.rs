@@ -315,10 +315,11 @@ impl Providers {
             .any(|(_, fit)| fit.is_paid_fallback())
     }
 
-    /// Whether clients keep leaving a server that has the model of a request.
-    pub(crate) fn are_abandoned(&self, wanted: &Wanted) -> bool {
-        let mut servers = self.fitting(wanted, NameMatch::Variant);
-        servers.any(|(provider, _)| provider.health.record.is_abandoned())
+    /// Whether clients keep leaving the server that has the largest context window for a request.
+    pub(crate) fn is_largest_abandoned(&self, wanted: &Wanted) -> bool {
+        let servers = self.fitting(wanted, NameMatch::Variant);
+        let largest = servers.max_by_key(|(_, fit)| fit.default_window);
+        largest.is_some_and(|(provider, _)| provider.health.record.is_abandoned())
     }
 
     /// The fits of the servers beside the provider `name` that list the model of a request, and are ready for it.
