@@ -143,16 +143,16 @@ impl Silence<'_> {
         let sent = blockers.iter().map(|request| request.sent);
         let prefills: Duration = prompts().map(|it| experience.longest_prefill(it)).sum();
         let start = sent.fold(self.since, Instant::max);
-        let likely: Option<Duration> = prompts().map(|it| experience.likely_prefill(it)).sum();
-        // The worst case would keep clients from the fallback of a hung server for half an hour.
-        let so_far: Duration = prompts().map(|it| experience.prefill_so_far(it)).sum();
-        let reading = likely
-            .unwrap_or(prefills)
-            .min(LONGEST_READING.max(2 * so_far));
+        // Each prompt counts from its own arrival, so short chats that queue behind a long one add only their own time.
+        let reading_ends = blockers.iter().map(|first| {
+            let queue = blockers.iter().filter(|it| it.sent >= first.sent);
+            let queue: Vec<_> = queue.map(|it| it.prompt_tokens).collect();
+            first.sent.max(self.since) + reading_time(&queue, experience)
+        });
         Some(Suspicion {
             probed: probed.clone(),
             avoid_at: now + timeout,
-            reading_end: start + reading,
+            reading_end: reading_ends.max().unwrap_or(self.since),
             stall_at: patience.map(|patience| (now + patience).max(start + prefills + timeout)),
             follows_departures: false,
         })
@@ -230,6 +230,18 @@ impl Silence<'_> {
             begins_all.then_some(Strength::Weak)
         }
     }
+}
+
+/// For how long prompts with these numbers of tokens explain a silence.
+fn reading_time(prompts: &[usize], experience: &Experience) -> Duration {
+    let prompts = || prompts.iter().copied();
+    let likely: Option<Duration> = prompts().map(|it| experience.likely_prefill(it)).sum();
+    let longest = prompts().map(|it| experience.longest_prefill(it)).sum();
+    // The worst case would keep clients from the fallback of a hung server for half an hour.
+    let so_far: Duration = prompts().map(|it| experience.prefill_so_far(it)).sum();
+    likely
+        .unwrap_or(longest)
+        .min(LONGEST_READING.max(2 * so_far))
 }
 
 /// Whether the server may be loading a model for `request`. A model is loaded if one of its streams has sent tokens, which `probed` may have.

@@ -227,6 +227,30 @@ async fn a_long_prompt_explains_a_silence_for_twice_its_usual_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn chats_behind_a_long_prompt_do_not_delay_the_fallback_of_a_hung_engine() {
+    with_trusted_tls(async |tls| {
+        for (seconds, is_paid) in [(80, false), (95, true)] {
+            let own = engine::Server::start(Kind::LlamaCpp, 4).await;
+            let paid = Server::paid(tls).await;
+            let nodes = start_nodes(0, &[own.provider("own", "")], &paid).await;
+            assert_eq!(chats::ask_all(&nodes[0], &["write"]).await, 1);
+            own.engine.block();
+            let send = async |after: u32, prompt: &str| {
+                sleep(after * SECOND).await;
+                let body = chats::chat("m", prompt).to_string();
+                let left = (seconds + 3 - after) * SECOND;
+                timeout(left, open(&nodes[0], CHAT, &body)).await
+            };
+            let long = "more ".repeat(4_000);
+            let _open = tokio::join!(send(0, &long), send(15, "write"), send(seconds, "greet"));
+            assert_eq!(paid.lucky_runs() > 0, is_paid, "after {seconds} s");
+            join_all(nodes.into_iter().map(Daemon::kill)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_chat_is_paid_for_because_others_have_left_an_ollama_that_another_program_uses() {
     with_trusted_tls(async |tls| {
         let own = engine::Server::start(Kind::Ollama, 1).await;
