@@ -1,5 +1,6 @@
 //! What a model server has, by the settings and its own lists: its models, which of them are in memory, and which product it is.
 
+mod default_windows;
 pub(crate) mod model_list;
 pub(crate) mod model_states;
 pub(crate) mod published_fields;

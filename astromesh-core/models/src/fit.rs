@@ -31,6 +31,8 @@ pub(crate) struct ServerFit {
     pub(crate) uses_tls: bool,
     /// The context window in tokens that an Ollama server gives the model by default, if that is known.
     pub(crate) default_window: Option<u64>,
+    /// Whether that is more than a guess.
+    pub(crate) is_window_confirmed: bool,
 }
 
 /// How well a node fits: as its best server does.
@@ -113,6 +115,7 @@ impl ServerFit {
                 .as_ref()
                 .is_some_and(|url| url.starts_with("https:")),
             default_window: server.default_windows.get(listed).copied(),
+            is_window_confirmed: server.confirmed_windows.contains(listed),
         })
     }
 
@@ -194,6 +197,8 @@ impl NodeFit {
                     best: ServerFit {
                         // The node sends a long prompt to that server.
                         default_window: one.best.default_window.max(other.best.default_window),
+                        is_window_confirmed: one.best.is_window_confirmed
+                            && other.best.is_window_confirmed,
                         ..one.best.min(other.best)
                     },
                     servers: one.servers + other.servers,
@@ -228,6 +233,7 @@ impl NodeFit {
             swap: 0,
             uses_tls: false,
             default_window: None,
+            is_window_confirmed: false,
         },
         servers: 1,
         slots: None,

@@ -195,10 +195,13 @@ pub struct ModelServer {
     /// Those of them that were loaded for a request with a window of its own (`num_ctx`).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub own_windows: BTreeSet<String>,
-    /// The context window in tokens with which an Ollama server has last loaded each model for requests without `num_ctx`. It stays
-    /// known after the model has left the memory.
+    /// The context window in tokens that an Ollama server probably gives each model for requests without `num_ctx`. It stays known
+    /// after the model has left the memory.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub default_windows: BTreeMap<String, u64>,
+    /// The models that had this window when they answered a request of the node. Another program may have loaded the others with its own.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub confirmed_windows: BTreeSet<String>,
     /// Models for which it takes no requests for a while, because a rate limit is reached or it is overloaded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub paused: BTreeSet<String>,

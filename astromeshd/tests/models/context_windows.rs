@@ -116,12 +116,24 @@ const LAYOUTS: [Layout; 4] = [
     Layout::GatewayAndOneNode,
 ];
 
-/// Clients call the first node.
+/// A mesh in which each server has answered a short chat. Clients call the first node.
 async fn mesh(layout: Layout, servers: &[&Ollama]) -> Vec<Daemon> {
     mesh_with_timeout(layout, servers, 600).await
 }
 
 async fn mesh_with_timeout(layout: Layout, servers: &[&Ollama], seconds: u64) -> Vec<Daemon> {
+    let nodes = unused_mesh(layout, servers, seconds).await;
+    use_all(&nodes[0], servers.len()).await;
+    nodes
+}
+
+/// Lets each of so many servers answer a short chat, so that the nodes know their windows.
+async fn use_all(node: &Daemon, servers: usize) {
+    assert_eq!(answering(node, CHAT, &chat(1)).await.len(), servers);
+    sleep(REFRESH).await;
+}
+
+async fn unused_mesh(layout: Layout, servers: &[&Ollama], seconds: u64) -> Vec<Daemon> {
     let providers: Vec<_> = servers.iter().map(|it| it.provider()).collect();
     let mut groups: Vec<&[String]> = match layout {
         Layout::Gateway | Layout::OwnServer => providers.chunks(1).collect(),
@@ -151,6 +163,13 @@ async fn mesh_with_timeout(layout: Layout, servers: &[&Ollama], seconds: u64) ->
 /// A chat with about so many tokens of text.
 fn chat(tokens: usize) -> Value {
     json!({"model": "m", "messages": [{"role": "user", "content": "the ".repeat(tokens)}]})
+}
+
+/// Sends a short chat to this server.
+async fn ask(node: &Daemon, server: &Ollama) {
+    let headers = header_map(&[("x-astromesh-provider", server.name)]);
+    let answer = post_with(&node.url(), CHAT, &chat(1).to_string(), headers).await;
+    assert_eq!(answer.status, 200, "{}", answer.detail());
 }
 
 /// The servers that answer when twelve people send such a request at once.
@@ -335,6 +354,7 @@ async fn the_large_window_keeps_its_place_if_clients_leave_another_server_of_its
     let _other = other.provider(&small.provider()).start().await;
     nodes[0].get_json("/v1/models").await;
     sleep(REFRESH).await;
+    use_all(&nodes[0], 3).await;
     let url = nodes[0].url();
     for word in ["hang ana", "hang bob"] {
         let endless = chat(1).to_string().replacen("the", word, 1);
@@ -348,19 +368,82 @@ async fn the_large_window_keeps_its_place_if_clients_leave_another_server_of_its
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn only_a_request_of_the_node_shows_that_a_window_has_become_smaller() {
+async fn the_small_window_of_another_program_keeps_no_long_chat_from_a_server() {
+    for layout in LAYOUTS {
+        // The other program calls Ollama itself: before the nodes start, or so long after a chat.
+        for delay in [None, Some(20), Some(400), Some(2_000), Some(10_000)] {
+            let small = Ollama::start("small", SMALL).await;
+            let large = Ollama::start("large", LARGE).await;
+            if delay.is_none() {
+                large.loaded.store(SMALL / 2, Ordering::Relaxed);
+            }
+            let nodes = unused_mesh(layout, &[&small, &large], 600).await;
+            ask(&nodes[0], &small).await;
+            if let Some(milliseconds) = delay {
+                ask(&nodes[0], &large).await;
+                sleep(Duration::from_millis(milliseconds)).await;
+                large.loaded.store(SMALL / 2, Ordering::Relaxed);
+            }
+            sleep(REFRESH).await;
+            let first = answering(&nodes[0], CHAT, &chat(5_000)).await;
+            assert_eq!(first[0], "large", "{delay:?}, {layout:?}");
+            sleep(REFRESH).await;
+            let later = answering(&nodes[0], CHAT, &chat(5_000)).await;
+            assert_eq!(later, ["large"], "{delay:?}, {layout:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn the_large_window_of_another_program_does_not_draw_the_long_chats_of_equal_servers() {
+    for layout in LAYOUTS {
+        let one = Ollama::start("one", SMALL).await;
+        let two = Ollama::start("two", SMALL).await;
+        let nodes = mesh(layout, &[&one, &two]).await;
+        one.loaded.store(LARGE, Ordering::Relaxed);
+        sleep(2 * REFRESH).await;
+        let (_, waited) = answer_beside_an_endless_chat(&nodes[0], layout).await;
+        assert_eq!(waited, 0, "{layout:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_server_that_has_answered_no_chat_yet_gets_the_long_ones_for_its_window() {
+    for layout in LAYOUTS {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = unused_mesh(layout, &[&small, &large], 600).await;
+        ask(&nodes[0], &small).await;
+        sleep(REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["large"], "{layout:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_window_that_the_owner_has_raised_counts_once_the_model_has_run() {
+    for layout in LAYOUTS {
+        let raised = Ollama::start("raised", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&raised, &large]).await;
+        raised.settings.window.store(LARGE, Ordering::Relaxed);
+        raised.loaded.store(LARGE, Ordering::Relaxed);
+        sleep(2 * REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["large", "raised"], "{layout:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_chat_shows_that_a_window_has_become_smaller() {
     for layout in LAYOUTS {
         let small = Ollama::start("small", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
         let nodes = mesh(layout, &[&small, &large]).await;
-        answering(&nodes[0], CHAT, &chat(5_000)).await;
-        sleep(Duration::from_secs(2)).await;
-        // Another program calls Ollama itself, with `num_ctx`.
-        large.loaded.store(SMALL / 2, Ordering::Relaxed);
-        sleep(REFRESH).await;
-        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
-        assert_eq!(servers, ["large"], "{layout:?}");
-
         large.settings.window.store(SMALL / 2, Ordering::Relaxed);
         answering(&nodes[0], CHAT, &chat(5_000)).await;
         sleep(REFRESH).await;
@@ -385,6 +468,13 @@ async fn a_chat_waits_only_briefly_for_the_large_window() {
 
 /// The seconds until the `server` answers a long chat, while another long chat holds the slot that the node prefers.
 async fn wait_beside_an_endless_chat(node: &Daemon, server: &str, layout: Layout) -> u64 {
+    let (name, waited) = answer_beside_an_endless_chat(node, layout).await;
+    assert_eq!(name, server, "{layout:?}");
+    waited
+}
+
+/// The same for any server, with its name.
+async fn answer_beside_an_endless_chat(node: &Daemon, layout: Layout) -> (String, u64) {
     let endless = chat(5_000).to_string().replacen("the", "hang", 1);
     let later = async {
         sleep(Duration::from_secs(1)).await;
@@ -397,9 +487,12 @@ async fn wait_beside_an_endless_chat(node: &Daemon, server: &str, layout: Layout
         later = later => later,
     };
     let answer: Value = answer.json().unwrap();
-    let name = &answer["choices"][0]["message"]["content"];
-    assert_eq!(name, server, "{answer}, {layout:?}");
-    waited.as_secs()
+    let name = answer["choices"][0]["message"]["content"].as_str();
+    (
+        name.unwrap_or_else(|| panic!("{answer}, {layout:?}"))
+            .to_owned(),
+        waited.as_secs(),
+    )
 }
 
 #[tokio::test]
@@ -442,9 +535,11 @@ async fn a_small_window_does_not_change_the_share_of_an_https_server() {
         let spec = format!("{spec}  providers: [{}]\n", providers.join(", "));
         let url = format!("http://127.0.0.1:{port}");
         let _paid_node = DaemonProcess::start(command, "paid", &url, &spec).await;
+        ask(&nodes[0], &small).await;
+        ask(&nodes[1], &large).await;
         eventually("the gateway knows all servers", async || {
             let servers = gateway.get_json("/v1/mesh/servers").await.to_string();
-            servers.matches("default_windows").count() == 2 && servers.contains(&paid_url)
+            servers.matches("confirmed_windows").count() == 2 && servers.contains(&paid_url)
         })
         .await;
 

@@ -27,12 +27,12 @@ pub(super) fn unequal(servers: &ServerList) -> Option<Check> {
             .map(|(window, places)| format!("{window} tokens on {}", some_of(places)))
             .collect();
         result += &format!(
-            "{model} was last loaded with a context window of {}. ",
+            "{model} was loaded with a context window of {}. ",
             windows.join(", and of ")
         );
     }
     result += "Long chats prefer the larger window, because Ollama drops the messages that do not fit: set OLLAMA_CONTEXT_LENGTH to the same \
-               number on each machine. If you have done that, run the model once on each";
+               number on each machine. If you have done that, a node notices it with its next chat";
     Some(Check {
         name: "context",
         result,
@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(advice(&[("desk", "m", 4_096), ("mini", "m", 4_096)]), None);
         assert_eq!(advice(&[("desk", "m", 32_768), ("mini", "n", 4_096)]), None);
         let text = advice(&[("desk", "m", 32_768), ("mini", "m", 4_096)]).expect("they differ");
-        let windows = "m was last loaded with a context window of 4096 tokens on mini/ollama, and of 32768 tokens on desk/ollama. ";
+        let windows = "m was loaded with a context window of 4096 tokens on mini/ollama, and of 32768 tokens on desk/ollama. ";
         assert!(text.starts_with(windows), "{text}");
         assert!(text.contains("OLLAMA_CONTEXT_LENGTH"), "{text}");
     }

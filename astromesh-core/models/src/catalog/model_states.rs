@@ -3,6 +3,7 @@
 //!
 //! Other servers need no such list: while vLLM loads its model, it rejects requests at once, and the next provider gets them.
 
+use crate::catalog::default_windows::DefaultWindows;
 use crate::catalog::published_fields;
 use crate::names;
 use astromesh_core::api::ModelServer;
@@ -53,11 +54,7 @@ struct LastAnswers {
     finished_loads: u64,
     /// The models that were loaded for a request with a window of its own.
     own_windows: BTreeSet<String>,
-    /// The window that each model had when it was last in memory for other requests. Ollama does not say it before it loads the model.
-    /// A restart can change it.
-    default_windows: BTreeMap<String, u64>,
-    /// The models that have answered a request without `num_ctx` since the last `GET /api/ps`, by their keys.
-    used_by_default: BTreeSet<String>,
+    default_windows: DefaultWindows,
     /// Whether all models have left the memory before their time.
     may_have_restarted: bool,
 }
@@ -70,8 +67,6 @@ impl ModelStates {
         let max_age = match is_busy {
             Some(true) => BUSY_TTL,
             _ if answers.is_loading => BUSY_TTL,
-            // Later, another program may have loaded the model with its own window.
-            Some(false) if !answers.used_by_default.is_empty() => BUSY_TTL,
             Some(false) => IDLE_TTL,
             None => TTL,
         };
@@ -86,7 +81,7 @@ impl ModelStates {
 
     /// The server was away, and may have returned with other settings.
     pub(crate) fn forget_default_windows(&self) {
-        self.0.lock().default_windows.clear();
+        self.0.lock().default_windows = DefaultWindows::default();
     }
 
     /// Whether a request has loaded a model since the server last said what is in memory.
@@ -103,8 +98,6 @@ impl ModelStates {
     /// meanwhile, the response may lack it and is dropped.
     pub(crate) async fn update_loaded(&self, request: impl Future<Output = Option<Bytes>>) {
         let finished_loads = self.0.lock().finished_loads;
-        // The response may be older than an answer that comes meanwhile.
-        let used_by_default = std::mem::take(&mut self.0.lock().used_by_default);
         let list = request.await;
         let mut answers = self.0.lock();
         if answers.finished_loads == finished_loads {
@@ -112,10 +105,10 @@ impl ModelStates {
             let is_empty = !answers.is_loading && loaded.as_ref().is_some_and(Entries::is_empty);
             if is_empty && (answers.loaded.iter().flat_map(Entries::values)).any(expires_later) {
                 answers.may_have_restarted = true;
-                answers.default_windows.clear();
+                answers.default_windows = DefaultWindows::default();
             }
             (answers.loaded, answers.is_loading) = (loaded, false);
-            answers.remember_default_windows(&used_by_default);
+            answers.observe_windows();
         }
     }
 
@@ -162,11 +155,19 @@ impl ModelStates {
         }
     }
 
-    /// The model has answered a request without a window of its own, so it now has the default one.
-    pub(crate) fn record_default_use(&self, model: &str) {
+    /// Whether the caller is to call [`Self::confirm_window`] for a model that has just answered a request without a window of its own.
+    pub(crate) fn begin_confirmation(&self, model: &str, now: Instant) -> bool {
+        self.0.lock().default_windows.begin_confirmation(model, now)
+    }
+
+    /// Stores the window of `model` from a response to `GET /api/ps` as its default one.
+    pub(crate) fn confirm_window(&self, model: &str, list: &[u8]) {
+        let window = entries(list).and_then(|loaded| window_of(find(&loaded, model)?));
         let mut answers = self.0.lock();
-        if find(&answers.default_windows, model).is_some() {
-            answers.used_by_default.insert(names::key(model));
+        if let Some(window) = window
+            && !answers.has_own_window(model)
+        {
+            answers.default_windows.confirm(model, window);
         }
     }
 
@@ -236,8 +237,11 @@ impl ModelStates {
             if answers.has_own_window(name) {
                 server.own_windows.insert(id.clone());
             }
-            if let Some(window) = find(&answers.default_windows, name) {
-                server.default_windows.insert(id.clone(), *window);
+            if let Some(window) = answers.default_windows.get(name) {
+                server.default_windows.insert(id.clone(), window.tokens);
+                if window.is_confirmed {
+                    server.confirmed_windows.insert(id.clone());
+                }
             }
         }
     }
@@ -250,22 +254,15 @@ impl LastAnswers {
     }
 
     /// Takes the windows from the models in memory, and forgets those of deleted models.
-    ///
-    /// Another program may have loaded a model with a small `num_ctx`. Long chats would then avoid this server, and never correct the
-    /// value. So a known window is lowered only after a request of this node.
-    fn remember_default_windows(&mut self, used_by_default: &BTreeSet<String>) {
+    fn observe_windows(&mut self) {
         let Some(loaded) = &self.loaded else { return };
         self.default_windows
-            .retain(|name, _| self.models.contains_key(name) || loaded.contains_key(name));
+            .retain(self.models.keys().chain(loaded.keys()));
         for (name, entry) in loaded {
-            let window = entry.get("context_length").and_then(Value::as_u64);
-            if let Some(window) = window.filter(|window| *window > 0)
+            if let Some(window) = window_of(entry)
                 && !self.has_own_window(name)
             {
-                let known = self.default_windows.entry(name.clone()).or_default();
-                if window > *known || used_by_default.contains(&names::key(name)) {
-                    *known = window;
-                }
+                self.default_windows.observe(name, window);
             }
         }
     }
@@ -274,6 +271,11 @@ impl LastAnswers {
         let loaded = self.loaded.as_ref();
         loaded.is_some_and(|loaded| !loaded.keys().any(|name| names::is_same(name, model)))
     }
+}
+
+fn window_of(model: &Map<String, Value>) -> Option<u64> {
+    let window = model.get("context_length")?.as_u64()?;
+    (window > 0).then_some(window)
 }
 
 fn expires_later(model: &Map<String, Value>) -> bool {
@@ -317,28 +319,4 @@ fn find<'a, T>(entries: &'a BTreeMap<String, T>, name: &str) -> Option<&'a T> {
             .find(|(other, _)| names::is_same(other, name))
     };
     entries.get(name).or_else(|| Some(same()?.1))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn list(window: u64) -> Bytes {
-        format!(r#"{{"models":[{{"name":"m","context_length":{window}}}]}}"#).into()
-    }
-
-    #[tokio::test]
-    async fn a_list_that_was_requested_before_an_answer_lowers_no_window() {
-        let states = ModelStates::default();
-        let window = || states.0.lock().default_windows["m"];
-        states.update_loaded(async { Some(list(32_768)) }).await;
-        let overtaken = async {
-            states.record_default_use("m");
-            Some(list(2_048))
-        };
-        states.update_loaded(overtaken).await;
-        assert_eq!(window(), 32_768);
-        states.update_loaded(async { Some(list(8_192)) }).await;
-        assert_eq!(window(), 8_192);
-    }
 }

@@ -179,6 +179,20 @@ impl Catalog {
         self.update_description();
         self.loaded_changed.notify_waiters();
     }
+
+    /// Whether the caller is to call [`Self::confirm_window`] now, for a model that has just answered a request without `num_ctx`.
+    pub(crate) fn begin_confirmation(&self, model: &str) -> bool {
+        let has_api = self.product().memory == Memory::OllamaApi;
+        has_api && self.states.begin_confirmation(model, Instant::now())
+    }
+
+    /// Asks Ollama for the window of that model. It replaces no model during an answer, and needs far longer for that than for this question.
+    pub(crate) async fn confirm_window(&self, client: &ProviderClient, model: &str) {
+        if let Some(list) = self.endpoint.get(client, "/api/ps").await {
+            self.states.confirm_window(model, &list);
+            self.update_description();
+        }
+    }
 }
 
 pub(crate) fn overdue(limit: Duration) -> ListError {

@@ -21,7 +21,7 @@ pub(crate) fn comes_later(
     let (Some(wait), Some(own)) = (&request.window_wait, server.default_window) else {
         return false;
     };
-    if !exceeds(request, own) {
+    if !server.is_window_confirmed || !exceeds(request, own) {
         return false;
     }
     let others = others();

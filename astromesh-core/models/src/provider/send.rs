@@ -160,6 +160,9 @@ impl Provider {
                     learn_from_answer(model_use, request, slot);
                 }
                 self.record_loaded(client, &open.wanted, must_load);
+                if response.status().is_success() {
+                    self.confirm_window(client, &open.wanted);
+                }
                 if let Some(run) = run {
                     response = run.attach(response);
                 }
@@ -260,14 +263,23 @@ impl Provider {
     /// The model has answered, so it is in memory.
     fn record_loaded(&self, client: &ProviderClient, wanted: &Wanted, must_load: bool) {
         let (model, window) = (&self.catalog.id_of(&wanted.model), &wanted.window);
-        if window.is_none() {
-            self.catalog.states.record_default_use(model);
-        }
         if must_load && self.catalog.states.is_loading() || self.catalog.states.must_load(model) {
             self.catalog.states.finish_loading(model, *window);
             self.catalog.update_description();
             // Requests that wait elsewhere can use this server now.
             client.changes.notify();
+        }
+    }
+
+    /// Reads the default context window of a model in the background, if it has answered such a request with that window.
+    fn confirm_window(self: &Arc<Self>, client: &ProviderClient, wanted: &Wanted) {
+        if wanted.window.is_some() || wanted.api.row().work != Work::Generation {
+            return;
+        }
+        let model = self.catalog.id_of(&wanted.model);
+        if self.catalog.begin_confirmation(&model) {
+            let (provider, client, model) = (Arc::clone(self), client.clone(), model.into_owned());
+            tokio::spawn(async move { provider.catalog.confirm_window(&client, &model).await });
         }
     }
 }

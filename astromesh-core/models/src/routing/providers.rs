@@ -408,6 +408,7 @@ impl Providers {
             swap: 0,
             uses_tls: false,
             default_window: None,
+            is_window_confirmed: false,
         });
         NodeFit::of(fits.chain(echo.map(|fit| (fit, Some(SlotWeight::new(None, true))))))
     }
