@@ -3,6 +3,7 @@
 
 use super::sent_answer::{SentAnswer, has_value};
 use crate::ModelRequest;
+use crate::request::ollama_options;
 use crate::request::token_limits::{lower_limits, lowest_limit};
 use astromesh_core::json_object::JsonObject;
 use astromesh_core::json_tree::replace_lone_surrogates;
@@ -132,7 +133,7 @@ pub(super) fn request(
     }
     lower_limits(&mut fields, 0, sent.tokens);
     let mut options = fields.value("options");
-    if let Some(most) = options["num_predict"].as_u64() {
+    if let Some(most) = ollama_options::token_limit(&options) {
         options["num_predict"] = most.saturating_sub(sent.tokens as u64).max(1).into();
         fields.set("options", &options);
     }
@@ -239,6 +240,16 @@ mod tests {
             assert_eq!(found["messages"][1]["content"], expected);
             assert!(found["messages"][2].is_null());
             assert_eq!(found["options"]["num_predict"], 8);
+        }
+    }
+
+    #[test]
+    fn a_limit_of_ollama_is_lowered_however_it_is_written() {
+        for (limit, expected) in [("9", 8), ("9.0", 8), ("-1", -1)] {
+            let body = r#"{"model":"m","options":{"num_predict":LIMIT},"messages":[{"role":"user","content":"Count"}]}"#;
+            let body = body.replace("LIMIT", limit);
+            let found = rest(ModelApi::ChatCompletions, &body, CHUNK).expect("it can go on");
+            assert_eq!(found["options"]["num_predict"], expected, "{limit}");
         }
     }
 

@@ -1,5 +1,6 @@
 //! The fields of a request that limit the tokens of its answer.
 
+use crate::request::ollama_options;
 use astromesh_core::json_object::JsonObject;
 
 const LIMITS: [&str; 4] = [
@@ -13,7 +14,7 @@ const LIMITS: [&str; 4] = [
 pub(crate) fn lowest_limit(fields: &JsonObject<'_>) -> Option<usize> {
     let limits = LIMITS.iter().filter_map(|name| fields.value(name).as_u64());
     let lowest = limits
-        .chain(fields.value("options")["num_predict"].as_u64())
+        .chain(ollama_options::token_limit(&fields.value("options")))
         .min()?;
     usize::try_from(lowest).ok()
 }

@@ -1,0 +1,14 @@
+//! The numbers in the `options` of a request to Ollama. It ignores their fractions, and Home Assistant writes `8192.0`.
+
+use serde_json::Value;
+
+/// The context window that a request chooses. Ollama raises one that is too small.
+pub(crate) fn window(options: &Value) -> Option<u64> {
+    Some(options["num_ctx"].as_f64()? as u64)
+}
+
+/// The most tokens of the answer. A negative number means no limit.
+pub(crate) fn token_limit(options: &Value) -> Option<u64> {
+    let limit = options["num_predict"].as_f64()?;
+    (limit >= 0.0).then_some(limit as u64)
+}
