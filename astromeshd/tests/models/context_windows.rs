@@ -70,7 +70,8 @@ impl Ollama {
                 _ if is_failing.load(Ordering::Relaxed) => return reply(503, "text/plain", "busy"),
                 _ if request.body.contains("hang") => return None,
                 path => {
-                    let own_window = request.json()["options"]["num_ctx"].as_u64();
+                    let own_window = request.json()["options"]["num_ctx"].as_f64();
+                    let own_window = own_window.map(|window| window.max(4.0) as u64);
                     let window = current.window.load(Ordering::Relaxed);
                     memory.store(own_window.unwrap_or(window), Ordering::Relaxed);
                     if path == CHAT {
@@ -392,6 +393,38 @@ async fn the_small_window_of_another_program_keeps_no_long_chat_from_a_server() 
             assert_eq!(later, ["large"], "{delay:?}, {layout:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_window_of_a_request_is_not_taken_for_that_of_its_server() {
+    // Home Assistant writes a decimal point.
+    for window in [json!(2_048), json!(2_048.0), json!(-1)] {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(Layout::OneNode, &[&small, &large]).await;
+        let mut request = chat(1);
+        request["options"] = json!({"num_ctx": window});
+        request["stream"] = false.into();
+        let headers = header_map(&[("x-astromesh-provider", "large")]);
+        let answer = post_with(&nodes[0].url(), "/api/chat", &request.to_string(), headers).await;
+        assert_eq!(answer.status, 200, "{}", answer.detail());
+        sleep(REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["large"], "{window}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_guess_ends_when_the_model_is_in_memory_with_a_smaller_window() {
+    let one = Ollama::start("one", SMALL).await;
+    let two = Ollama::start("two", SMALL).await;
+    one.loaded.store(LARGE, Ordering::Relaxed);
+    let nodes = unused_mesh(Layout::OneNode, &[&one, &two], 600).await;
+    ask(&nodes[0], &two).await;
+    one.loaded.store(SMALL, Ordering::Relaxed);
+    sleep(REFRESH).await;
+    let (_, waited) = answer_beside_an_endless_chat(&nodes[0], Layout::OneNode).await;
+    assert_eq!(waited, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -38,9 +38,12 @@ impl DefaultWindows {
             is_confirmed: false,
         };
         let known = self.windows.entry(names::key(model)).or_insert(guess);
-        // The owner may have raised the window. The next long chat shows that.
         if tokens > known.tokens {
+            // The owner may have raised the window. The next long chat shows that.
             known.is_confirmed = false;
+        } else if !known.is_confirmed {
+            // A server that unloads its model with the answer never confirms a guess, which would then attract all long chats.
+            known.tokens = tokens;
         }
     }
 
