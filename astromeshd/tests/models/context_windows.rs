@@ -128,7 +128,7 @@ async fn mesh_with_timeout(layout: Layout, servers: &[&Ollama], seconds: u64) ->
     nodes
 }
 
-/// Lets each of so many servers answer a short chat, so that the nodes know their windows.
+/// Sends short chats, so that the nodes know the window of each server. `servers` is their number.
 async fn use_all(node: &Daemon, servers: usize) {
     assert_eq!(answering(node, CHAT, &chat(1)).await.len(), servers);
     sleep(REFRESH).await;

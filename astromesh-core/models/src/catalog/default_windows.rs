@@ -31,7 +31,7 @@ impl DefaultWindows {
         self.windows.get(&names::key(model)).copied()
     }
 
-    /// The model is in memory with this window, whoever has loaded it.
+    /// Records the window of a model in memory. Another program may have chosen it.
     pub(super) fn observe(&mut self, model: &str, tokens: u64) {
         let guess = DefaultWindow {
             tokens,

@@ -186,7 +186,8 @@ impl Catalog {
         has_api && self.states.begin_confirmation(model, Instant::now())
     }
 
-    /// Asks Ollama for the window of that model. It replaces no model during an answer, and needs far longer for that than for this question.
+    /// Asks Ollama for the window of that model. Another program's window cannot show yet: Ollama reloads a model only after its answers,
+    /// and needs about 0.4 s even for a small one.
     pub(crate) async fn confirm_window(&self, client: &ProviderClient, model: &str) {
         if let Some(list) = self.endpoint.get(client, "/api/ps").await {
             self.states.confirm_window(model, &list);

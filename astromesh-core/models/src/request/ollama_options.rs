@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// The context window that a request chooses. Ollama raises one that is too small.
+/// The `num_ctx` of a request. A negative number counts too, because Ollama then loads the model with its smallest window.
 pub(crate) fn window(options: &Value) -> Option<u64> {
     Some(options["num_ctx"].as_f64()? as u64)
 }
