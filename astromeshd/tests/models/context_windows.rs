@@ -415,6 +415,24 @@ async fn the_window_of_a_request_is_not_taken_for_that_of_its_server() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_command_of_home_assistant_keeps_no_chat_from_its_server() {
+    let one = Ollama::start("one", SMALL).await;
+    let two = Ollama::start("two", SMALL).await;
+    let nodes = mesh(Layout::OneNode, &[&one, &two]).await;
+    one.loaded.store(0, Ordering::Relaxed);
+    sleep(REFRESH).await;
+    let mut request = chat(1);
+    request["options"] = json!({"num_ctx": 4_096.0});
+    request["stream"] = false.into();
+    let headers = header_map(&[("x-astromesh-provider", "one")]);
+    let answer = post_with(&nodes[0].url(), "/api/chat", &request.to_string(), headers).await;
+    assert_eq!(answer.status, 200, "{}", answer.detail());
+    sleep(REFRESH).await;
+    let (_, waited) = answer_beside_an_endless_chat(&nodes[0], Layout::OneNode).await;
+    assert_eq!(waited, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_guess_ends_when_the_model_is_in_memory_with_a_smaller_window() {
     let one = Ollama::start("one", SMALL).await;
     let two = Ollama::start("two", SMALL).await;

@@ -3,8 +3,7 @@
 
 use super::sent_answer::{SentAnswer, has_value};
 use crate::ModelRequest;
-use crate::request::ollama_options;
-use crate::request::token_limits::{lower_limits, lowest_limit};
+use crate::request::token_limits::{lower_limits, lowest_limit, num_predict};
 use astromesh_core::json_object::JsonObject;
 use astromesh_core::json_tree::replace_lone_surrogates;
 use astromesh_core::model_api::ModelApi;
@@ -133,7 +132,7 @@ pub(super) fn request(
     }
     lower_limits(&mut fields, 0, sent.tokens);
     let mut options = fields.value("options");
-    if let Some(most) = ollama_options::token_limit(&options) {
+    if let Some(most) = num_predict(&options) {
         options["num_predict"] = most.saturating_sub(sent.tokens as u64).max(1).into();
         fields.set("options", &options);
     }

@@ -161,7 +161,7 @@ impl Provider {
                 }
                 self.record_loaded(client, &open.wanted, must_load);
                 if response.status().is_success() {
-                    self.confirm_window(client, &open.wanted);
+                    self.confirm_window(client, request);
                 }
                 if let Some(run) = run {
                     response = run.attach(response);
@@ -272,11 +272,11 @@ impl Provider {
     }
 
     /// Reads the default context window of a model in the background, if it has answered such a request with that window.
-    fn confirm_window(self: &Arc<Self>, client: &ProviderClient, wanted: &Wanted) {
-        if wanted.window.is_some() || wanted.api.row().work != Work::Generation {
+    fn confirm_window(self: &Arc<Self>, client: &ProviderClient, request: &ModelRequest) {
+        if request.has_num_ctx || request.api.row().work != Work::Generation {
             return;
         }
-        let model = self.catalog.id_of(&wanted.model);
+        let model = self.catalog.id_of(&request.model);
         if self.catalog.begin_confirmation(&model) {
             let (provider, client, model) = (Arc::clone(self), client.clone(), model.into_owned());
             tokio::spawn(async move { provider.catalog.confirm_window(&client, &model).await });

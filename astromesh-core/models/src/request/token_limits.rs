@@ -1,7 +1,7 @@
 //! The fields of a request that limit the tokens of its answer.
 
-use crate::request::ollama_options;
 use astromesh_core::json_object::JsonObject;
+use serde_json::Value;
 
 const LIMITS: [&str; 4] = [
     "max_tokens",
@@ -13,10 +13,14 @@ const LIMITS: [&str; 4] = [
 /// The most tokens that the answer may have.
 pub(crate) fn lowest_limit(fields: &JsonObject<'_>) -> Option<usize> {
     let limits = LIMITS.iter().filter_map(|name| fields.value(name).as_u64());
-    let lowest = limits
-        .chain(ollama_options::token_limit(&fields.value("options")))
-        .min()?;
+    let lowest = limits.chain(num_predict(&fields.value("options"))).min()?;
     usize::try_from(lowest).ok()
+}
+
+/// The limit in the `options` of a request to Ollama, which ignores a fraction. A negative number means no limit.
+pub(crate) fn num_predict(options: &Value) -> Option<u64> {
+    let limit = options["num_predict"].as_f64()?;
+    (limit >= 0.0).then_some(limit as u64)
 }
 
 /// Lowers the limits of a request by the tokens that the client has. They may be lowered by an `estimate` already.
