@@ -71,6 +71,25 @@ fn a_batch_is_refused_and_never_runs_if_the_other_machines_have_stopped_answerin
 }
 
 #[test]
+fn a_machine_does_not_take_its_own_pause_for_the_silence_of_the_others() {
+    let mut house = mesh(1, 2);
+    // No answer arrives, and the other machine stays a member.
+    house.cuts.insert((1, 0));
+    submit(&mut house);
+    house.run_for(secs(1));
+    let paused = house.machines[0].jobs.take();
+    house.run_for(secs(20));
+    house.machines[0].jobs = paused;
+    house.run_for(secs(2));
+    assert_eq!(house.jobs(0).check_admission(false), Ok(()));
+    house.run_for(secs(4));
+    assert_eq!(
+        house.jobs(0).check_admission(false),
+        Err(Refusal::NoReplica)
+    );
+}
+
+#[test]
 fn one_copy_is_enough_when_the_other_machines_are_dead_or_full() {
     let mut house = mesh(1, 2);
     house.machines[1].has_room = false;
