@@ -2,7 +2,6 @@
 
 mod implied;
 
-use crate::api_format::RETRY_AFTER;
 use crate::call::implied::KnownServers;
 use crate::request::model_field::with_model;
 use crate::request::multipart_form::Form;
@@ -292,8 +291,8 @@ impl ListRequest {
         Some(percent_decode_str(rest.strip_prefix('/')?).decode_utf8_lossy())
     }
 
-    /// Returns the part of `list` that is wanted. A node that `is_joining` cannot know that there is no such model.
-    pub fn response(&self, list: &ModelList, is_joining: bool) -> Response {
+    /// Returns the part of `list` that is wanted.
+    pub fn response(&self, list: &ModelList) -> Response {
         let Some(id) = self.model() else {
             return json(StatusCode::OK, list);
         };
@@ -306,13 +305,6 @@ impl ListRequest {
                     ..model.clone()
                 },
             ),
-            None if is_joining && self.is_for_people() => {
-                let message = format!(
-                    "no available node has the model {:?} (this node has not found the others yet): ask again",
-                    excerpt(&id)
-                );
-                self.format.unavailable(&message, RETRY_AFTER)
-            }
             None => {
                 let known = list.data.iter().map(|model| model.id.as_str());
                 let known: Vec<_> = known.collect();

@@ -83,7 +83,7 @@ async fn list(app: &App, wanted: &ListRequest) -> Response {
     if wanted.is_for_people() && wanted.sender.may_run_agents {
         add_agents(app, &mut list);
     }
-    wanted.response(&list, app.context.is_joining())
+    wanted.response(&list)
 }
 
 /// Stores a response that the client comes back for, or refuses it. No model server gets it as it is: no node could find the id that

@@ -113,7 +113,7 @@ async fn own_programs_and_nodes_without_a_key_wait_only_for_unknown_names() {
             assert_eq!(timed(program.chat("typo")).await, (unknown, false));
             assert_eq!(timed(program.run("typo")).await, (unknown, false));
             let described = timed(program.get("/v1/models/typo")).await;
-            assert_eq!(described, (unknown, false));
+            assert_eq!(described, (404, false));
         };
         tokio::join!(check(&nodes[0], 404), check(&nodes[1], 503));
     }
