@@ -6,6 +6,7 @@
 
 use crate::members::announced::is_alive;
 use astromesh_core::clock;
+use maia::Config;
 use maia::view::View;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -40,6 +41,8 @@ pub struct CatchUp {
     gossip_interval: Duration,
     /// Without a key, anybody may read and revoke nothing, so no request waits for a list.
     has_key: bool,
+    /// Whether `expected_nodes` says that no other node runs. This node is then the quorum.
+    expects_no_member: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +55,8 @@ struct State {
     /// Whether the last view had another alive member.
     has_member: bool,
     has_left: bool,
+    /// Whether it expects no member, and knows of none, not even by an address.
+    is_only_node: bool,
     /// When the protocol last ran, on both clocks. Only the time of day goes on while a machine sleeps.
     last_run: (Instant, SystemTime),
 }
@@ -66,6 +71,7 @@ impl State {
             lacks_deletions: has_key,
             has_member: false,
             has_left: false,
+            is_only_node: false,
             last_run: (now, clock::now()),
         }
     }
@@ -79,16 +85,21 @@ impl State {
 
     /// Whether a request that depends on the lists has nothing to wait for.
     fn has_lists(&self) -> bool {
-        self.has_left || !(self.lacks_revocations || self.lacks_deletions)
+        self.has_nobody_to_ask() || !(self.lacks_revocations || self.lacks_deletions)
+    }
+
+    fn has_nobody_to_ask(&self) -> bool {
+        self.has_left || self.is_only_node
     }
 }
 
 impl CatchUp {
-    pub(crate) fn new(gossip_interval: Duration, has_key: bool) -> Self {
+    pub(crate) fn new(config: &Config, has_key: bool) -> Self {
         Self {
             state: watch::Sender::new(State::after_absence(false, has_key)),
-            gossip_interval,
+            gossip_interval: config.gossip_interval,
             has_key,
+            expects_no_member: config.expected_nodes == Some(1),
         }
     }
 
@@ -102,6 +113,8 @@ impl CatchUp {
     pub(crate) fn update(&self, view: &View) {
         let has_member = view.members.iter().any(is_alive);
         let has_answer = view.seeds.iter().any(|seed| seed.outcome == Some(Ok(())));
+        let is_only_node =
+            self.expects_no_member && view.joined && view.seeds.is_empty() && !has_member;
         self.state.send_if_modified(|state| {
             let is_back = state.has_left && !view.left;
             let is_pause = is_back || self.was_paused(state);
@@ -114,8 +127,12 @@ impl CatchUp {
             } else if has_member {
                 self.shorten_search(state);
             }
-            let has_changed = (state.has_member, state.has_left) != (has_member, view.left);
-            (state.has_member, state.has_left) = (has_member, view.left);
+            let has_changed = state.has_member != has_member
+                || state.has_left != view.left
+                || state.is_only_node != is_only_node;
+            state.has_member = has_member;
+            state.has_left = view.left;
+            state.is_only_node = is_only_node;
             state.last_run = (Instant::now(), clock::now());
             is_pause || has_changed
         });
@@ -166,7 +183,7 @@ impl CatchUp {
     /// The deadline until which a request for an unknown name waits before it gets 404. `None` if it does not wait.
     pub(crate) fn search_end(&self) -> Option<Instant> {
         let state = self.current();
-        Some(state.search_end).filter(|end| !state.has_left && Instant::now() < *end)
+        Some(state.search_end).filter(|end| !state.has_nobody_to_ask() && Instant::now() < *end)
     }
 
     /// Whether [`wait_for_lists`](Self::wait_for_lists) would wait.

@@ -180,6 +180,8 @@ impl Scene {
             }
         };
         let near = if history == History::Woken {
+            // A node that is still new would see the change in the answer to its own gossip, and fetch it at once.
+            sleep(millis(15_000)).await;
             // It hears of no change. The clock then jumps for both nodes, which is as near as one process gets to a pause.
             to_near.pause(millis(600_000));
             drop(timeout(millis(500), change).await);

@@ -11,7 +11,7 @@ use maia::{Command, Metadata, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// How often a node looks for members with another hash.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -56,6 +56,8 @@ pub(super) struct Exchange<'a, L> {
     published: String,
     /// The members that have answered, each with the hash that it had then.
     asked: BTreeSet<(NodeId, String)>,
+    /// Until then, each view begins a round. The first member knew nothing more, but may be as new as this node.
+    watches_until: Option<Instant>,
 }
 
 impl<'a, L: SharedList> Exchange<'a, L> {
@@ -65,6 +67,7 @@ impl<'a, L: SharedList> Exchange<'a, L> {
             mesh,
             published: String::new(),
             asked: BTreeSet::new(),
+            watches_until: None,
         }
     }
 
@@ -84,7 +87,14 @@ impl<'a, L: SharedList> Exchange<'a, L> {
     /// Waits until the next round is due.
     pub(super) async fn wait(&self) {
         let due = self.mesh.ticker.next(INTERVAL);
-        drop(timeout_at(due, self.mesh.catch_up.wait_until_missed(L::LIST)).await);
+        let is_watching = self.watches_until.is_some_and(|end| Instant::now() < end);
+        let mut updates = self.mesh.updates();
+        tokio::select! {
+            biased;
+            () = self.mesh.catch_up.wait_until_missed(L::LIST) => {}
+            () = sleep_until(due) => {}
+            Ok(()) = updates.changed(), if is_watching => {}
+        }
     }
 
     /// Asks the members with another hash, until one has answered.
@@ -104,16 +114,19 @@ impl<'a, L: SharedList> Exchange<'a, L> {
             {
                 self.list.add(answer).await;
                 self.asked.insert(other);
+                self.watches_until = None;
                 // The others probably have the same list.
                 return;
             }
         }
     }
 
-    async fn catch_up(&self, absence: Absence) {
+    async fn catch_up(&mut self, absence: Absence) {
         let answer = timeout(CATCH_UP_TIMEOUT, self.first_answer(absence)).await;
-        if let Ok(Some(answer)) = answer {
-            self.list.add(answer).await;
+        match answer {
+            Ok(Some(answer)) => self.list.add(answer).await,
+            Ok(None) => self.watches_until = Some(Instant::now() + CATCH_UP_TIMEOUT),
+            Err(_) => {}
         }
         self.mesh.catch_up.finish(L::LIST, absence);
     }

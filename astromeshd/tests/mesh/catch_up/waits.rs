@@ -131,6 +131,23 @@ async fn a_node_that_was_alone_before_a_pause_waits_for_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_expects_no_other_waits_only_if_it_knows_of_one() {
+    let (key, server, link) = (Key::generate(), server().await, Link::new(millis(0), 1_000));
+    for (expected_nodes, first_waits) in [(1, false), (3, true)] {
+        let setting = format!("expected_nodes: {expected_nodes}");
+        let near = || node("near", Some(&key), &server).mesh(&setting);
+        let [first, with_seed] = lone_nodes(&link, near).await;
+        let check = async |near: &Daemon, waits: bool| {
+            let ana = Caller::new(near, Some(&key), "ana");
+            let (known, typo) = (ana.chat("near"), ana.get("/v1/models/typo"));
+            let answers = tokio::join!(timed(known), timed(typo));
+            assert_eq!(answers, ((200, waits), (404, waits)), "{setting}");
+        };
+        tokio::join!(check(&first, first_waits), check(&with_seed, true));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_late_by_a_round_has_not_been_paused() {
     let (key, server, link) = (Key::generate(), server().await, Link::new(millis(0), 1_000));
     let far = start_behind(&link, node("far", Some(&key), &server)).await;
@@ -251,6 +268,29 @@ async fn a_new_node_on_a_slow_link_is_not_ready_before_it_has_the_revocations() 
     .await;
     let revoked = Caller::new(&near, Some(&key), "revoked");
     assert_eq!(timed(revoked.chat("near")).await, (401, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_nodes_that_meet_each_other_first_ask_an_older_member_as_soon_as_they_see_it() {
+    let (key, server) = (Key::generate(), server().await);
+    for delay in [300, 900, 1_500, 2_100, 4_000] {
+        let link = Link::new(millis(0), 1_000);
+        let member = |name| node(name, Some(&key), &server);
+        let far = start_behind(&link, member("far")).await;
+        administer(&far, &key, REVOCATIONS, "revoked").await;
+        link.pause(millis(delay));
+        let twin = member("twin").start().await;
+        let near = member("near").seed(&twin).seed(&far).start().await;
+        let has_far = async || {
+            let view = near.view().unwrap();
+            let mut members = view.members.iter();
+            members.any(|member| member.confirmed && member.name().as_str() == "far")
+        };
+        eventually("it knows the older member", has_far).await;
+        sleep(AT_ONCE).await;
+        let answer = Caller::new(&near, Some(&key), "revoked").chat("near").await;
+        assert_eq!(answer.status, 401, "{delay} ms late");
+    }
 }
 
 #[tokio::test(start_paused = true)]
