@@ -9,6 +9,7 @@ pub(crate) mod crash;
 pub(crate) mod give_up;
 pub(crate) mod record;
 pub(crate) mod replicas;
+mod restart_watch;
 pub(crate) mod verdict;
 
 use crate::ModelRequest;
@@ -18,6 +19,7 @@ use crate::health::breakdowns::Breakdowns;
 use crate::health::busy_watch::BusyWatch;
 use crate::health::record::{Cause, HealthRecord, NewPause};
 use crate::health::replicas::ModelLogs;
+use crate::health::restart_watch::RestartWatch;
 use crate::request::Wanted;
 use hyper::StatusCode;
 use std::sync::Arc;
@@ -36,6 +38,7 @@ pub(crate) struct Health {
     pub(crate) busy: BusyWatch,
     /// Whether the check after an error has asked a public server for its list in vain.
     has_tried_list: AtomicBool,
+    restarts: RestartWatch,
     /// What people see of each model.
     pub(crate) logs: ModelLogs,
 }
@@ -49,6 +52,7 @@ impl Health {
             breakdowns: Breakdowns::default(),
             busy: BusyWatch::default(),
             has_tried_list: AtomicBool::new(false),
+            restarts: RestartWatch::default(),
             logs: ModelLogs::default(),
         }
     }

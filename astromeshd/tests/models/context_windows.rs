@@ -261,10 +261,12 @@ async fn a_window_stays_known_when_its_model_is_unloaded_or_has_another_window()
         let small = Ollama::start("small", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
         let nodes = mesh(layout, &[&small, &large]).await;
-        large.loaded.store(0, Ordering::Relaxed);
-        sleep(REFRESH).await;
-        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
-        assert_eq!(servers, ["large"], "{layout:?}");
+        for server in [&large, &small] {
+            server.loaded.store(0, Ordering::Relaxed);
+            sleep(3 * REFRESH).await;
+            let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+            assert_eq!(servers, ["large"], "{layout:?}");
+        }
 
         // Only the small server takes this request, and loads the model with the largest window of all.
         let mut request = chat(1);
@@ -305,6 +307,48 @@ async fn a_server_that_restarts_with_a_larger_window_gets_long_chats_again() {
             let waited = wait_beside_an_endless_chat(&nodes[0], "raised", layout).await;
             assert!(waited < 10, "{waited} s, {layout:?}, quick: {is_quick}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_quick_restart_is_noticed_while_no_model_is_in_memory() {
+    for (layout, millis) in LAYOUTS.into_iter().zip([0, 300, 600, 900]) {
+        let raised = Ollama::start("raised", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&raised, &large]).await;
+        raised.loaded.store(0, Ordering::Relaxed);
+        sleep(REFRESH + Duration::from_millis(millis)).await;
+        raised.settings.window.store(LARGE, Ordering::Relaxed);
+        raised.server.close_connections();
+        sleep(Duration::from_secs(5)).await;
+
+        let waited = wait_beside_an_endless_chat(&nodes[0], "raised", layout).await;
+        assert!(waited < 10, "{waited} s, {layout:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_queue_at_the_large_window_makes_the_small_one_load_its_model() {
+    for layout in LAYOUTS {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&small, &large]).await;
+        small.loaded.store(0, Ordering::Relaxed);
+        sleep(REFRESH).await;
+        let waits = wait_beside_an_endless_chat(&nodes[0], "small", layout);
+        let further = async {
+            sleep(Duration::from_secs(2)).await;
+            post(&nodes[0], CHAT, &chat(5_001).to_string()).await
+        };
+        let (waited, _) = tokio::join!(waits, further);
+        // A node lets a reservation wait before it loads a model on a further server.
+        let expected = match layout {
+            Layout::GatewayAndOneNode => 35,
+            _ => 30,
+        };
+        assert_eq!(waited, expected, "{layout:?}");
     }
 }
 

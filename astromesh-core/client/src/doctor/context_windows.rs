@@ -32,7 +32,7 @@ pub(super) fn unequal(servers: &ServerList) -> Option<Check> {
         );
     }
     result += "Long chats prefer the larger window, because Ollama drops the messages that do not fit: set OLLAMA_CONTEXT_LENGTH to the same \
-               number on each machine. If you have done that, run the model once on each. These numbers change with the next chats";
+               number on each machine. These numbers change with the next chats";
     Some(Check {
         name: "context",
         result,

@@ -103,13 +103,30 @@ impl Health {
         self.record.is_unreachable() || self.catalog.known_models.is_stale(IDLE_TTL, now)
     }
 
+    /// Call this after a check. It watches for a restart if that would outdate a context window, and nothing else would show it.
+    pub(crate) async fn begin_restart_watch(&self, client: &ProviderClient) {
+        if self.answers_lists() && self.catalog.states.has_only_remembered_windows() {
+            self.restarts.begin(client, &self.address()).await;
+        }
+    }
+
+    /// Call this before a check. Returns whether the server has restarted, so that its windows are no longer known.
+    pub(crate) fn end_restart_watch(&self) -> bool {
+        let has_restarted = self.restarts.end();
+        if has_restarted {
+            self.catalog.states.forget_default_windows();
+            self.catalog.update_description();
+        }
+        has_restarted
+    }
+
+    fn address(&self) -> Uri {
+        let url = &self.endpoint.settings.base_url;
+        url.parse().expect("a checked URL")
+    }
+
     async fn refuses_connections(&self, client: &ProviderClient) -> bool {
-        let uri: Uri = self
-            .endpoint
-            .settings
-            .base_url
-            .parse()
-            .expect("a checked URL");
+        let uri = self.address();
         let connecting = timeout(CHECK_TIMEOUT, client.can_connect(&uri));
         !connecting.await.unwrap_or(true)
     }

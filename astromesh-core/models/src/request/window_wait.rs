@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// Agents and many clients give up after a minute or two. The request that then takes the smaller window also shows whether it is still
-/// that small.
+/// Agents and many clients give up after a minute or two. Afterwards the usual rules apply, which load no model for a single waiting
+/// request. The request that takes the smaller window also shows whether it is still that small.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 /// The wait is at most this part of `inference_first_byte_timeout`. That ends before each queue's timeout, so no request is rejected
-/// while a smaller window is free.
+/// because of a window.
 const WAIT_DIVISOR: u32 = 4;
 
 /// The time during which one request prefers a larger window. It begins when a server is first passed over.
