@@ -3,7 +3,7 @@
 use super::tls::authority;
 use crate::program;
 use crate::support::{
-    CHAT, Reports, STEADY, TestNode, eventually, header_map, post, post_with, settle,
+    CHAT, Reports, STEADY, TestNode, client, eventually, header_map, post, post_with, settle,
 };
 use astromeshd::Daemon;
 use futures_util::future::join_all;
@@ -13,9 +13,12 @@ use lab::servers::scripted::{MockServer, reply, reply_json, text_response};
 use lab::{DaemonProcess, free_port, spec};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 
 const SMALL: u64 = 4_096;
@@ -325,6 +328,49 @@ async fn a_quick_restart_is_noticed_while_no_model_is_in_memory() {
 
         let waited = wait_beside_an_endless_chat(&nodes[0], "raised", layout).await;
         assert!(waited < 10, "{waited} s, {layout:?}");
+    }
+}
+
+/// Serves one connection at a time, and one request on each, as Python's `HTTPServer` does.
+async fn serial_proxy(listener: TcpListener, server: SocketAddr) {
+    while let Ok((client, _)) = listener.accept().await {
+        let (mut client, mut line) = (BufReader::new(client), String::new());
+        if client.read_line(&mut line).await.unwrap_or(0) == 0 {
+            continue;
+        }
+        let mut server = TcpStream::connect(server).await.unwrap();
+        server.set_nodelay(true).unwrap();
+        line += "Connection: close\r\n";
+        server.write_all(line.as_bytes()).await.unwrap();
+        drop(copy_bidirectional(&mut client, &mut server).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_node_does_not_occupy_a_proxy_that_serves_one_connection_at_a_time() {
+    let ollama = Ollama::start("small", SMALL).await;
+    let listener = lab::listen_at(lab::free_address());
+    let url = format!("http://{}", listener.local_addr().unwrap());
+
+    tokio::spawn(serial_proxy(listener, ollama.server.address));
+    let provider = format!("{{name: small, type: ollama, base_url: '{url}'}}");
+    let node = TestNode::new("node").provider(&provider).start().await;
+    ask(&node, &ollama).await;
+    sleep(REFRESH).await;
+    let servers = node.get_json("/v1/mesh/servers").await;
+    let server = &servers["nodes"][0]["models"][0];
+    assert_eq!(server["confirmed_windows"], json!(["m:latest"]));
+    ollama.loaded.store(0, Ordering::Relaxed);
+    sleep(REFRESH).await;
+
+    let url = url.parse().unwrap();
+    for _ in 0..10 {
+        let (program, asked) = (client(), Instant::now());
+        let answer = program.send(&url, Method::GET, "/api/tags", None).await;
+        assert_eq!(answer.unwrap().status, 200);
+        let waited = asked.elapsed();
+        assert!(waited < Duration::from_millis(100), "{waited:?}");
+        sleep(Duration::from_millis(330)).await;
     }
 }
 

@@ -106,7 +106,8 @@ impl Health {
     /// Call this after a check. It watches for a restart if that would outdate a context window, and nothing else would show it.
     pub(crate) async fn begin_restart_watch(&self, client: &ProviderClient) {
         if self.answers_lists() && self.catalog.states.has_only_remembered_windows() {
-            self.restarts.begin(client, &self.address()).await;
+            let address = self.address();
+            self.restarts.begin(client, &self.endpoint, &address).await;
         }
     }
 
