@@ -9,6 +9,7 @@ import os
 import pathlib
 import subprocess
 import sys
+import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
@@ -87,6 +88,8 @@ def main():
     wait_for_servers("both servers have loaded the model", mini, lambda server: MODEL in server.get("loaded", {}))
 
     short = ask_all("short chats", mini, 2)
+    # The nodes may be less than 2 s old. They publish a changed list only that often, and gossip then takes a round.
+    time.sleep(5)
     long = ask_all("long chats", mini, 14)
     # A model that leaves the memory before the time that a node has seen looks like a restart. An idle node asks every 20 s.
     for port in ollamas.values():
