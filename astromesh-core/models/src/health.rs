@@ -1,6 +1,7 @@
 //! The health of a model server. Its `record` has the pauses that routing goes by. They come from the `verdict` on each failed request, from
 //! the outcomes of answers, from the periodic `check`, and from stall detection. `give_up` says when they end open requests,
-//! `crash` whether the server has survived a failed one, and `breakdowns` whether it is broken for everybody.
+//! `crash` whether the server has survived a failed one, `breakdowns` whether it is broken for everybody, and `restart_watch`
+//! whether it has restarted between two checks.
 
 pub(crate) mod breakdowns;
 pub(crate) mod busy_watch;

@@ -101,7 +101,6 @@ impl Provider {
     /// Finds out whether the server is healthy, also without requests. `is_busy` says whether there are some. Returns whether that
     /// has changed. A server at a public address belongs to others, and only requests find out.
     pub(crate) async fn check_health(&self, client: &ProviderClient, is_busy: bool) -> bool {
-        let has_restarted = self.health.end_restart_watch();
         let memory = async {
             if self.catalog.begin_loaded_models(Some(is_busy)) {
                 self.catalog.request_loaded_models(client).await;
@@ -120,10 +119,7 @@ impl Provider {
         }
         // The check also updates its models and its slots.
         client.changes.notify();
-        if !is_busy {
-            self.health.begin_restart_watch(client).await;
-        }
-        has_changed || has_restarted
+        has_changed
     }
 
     /// Waits until the server has removed the model of a request from its memory.

@@ -316,7 +316,8 @@ async fn a_server_that_restarts_with_a_larger_window_gets_long_chats_again() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_quick_restart_is_noticed_while_no_model_is_in_memory() {
-    for (layout, millis) in LAYOUTS.into_iter().zip([0, 300, 600, 900]) {
+    let moments = |layout| [0, 250, 500, 750].map(|millis| (layout, millis));
+    for (layout, millis) in LAYOUTS.into_iter().flat_map(moments) {
         let raised = Ollama::start("raised", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
         let nodes = mesh(layout, &[&raised, &large]).await;
@@ -327,7 +328,25 @@ async fn a_quick_restart_is_noticed_while_no_model_is_in_memory() {
         sleep(Duration::from_secs(5)).await;
 
         let waited = wait_beside_an_endless_chat(&nodes[0], "raised", layout).await;
-        assert!(waited < 10, "{waited} s, {layout:?}");
+        assert!(waited < 10, "{waited} s, {layout:?}, at {millis} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_smaller_window_is_watched_for_a_restart() {
+    for (other_window, is_watched) in [(None, false), (Some(SMALL), false), (Some(LARGE), true)] {
+        let mut servers = vec![Ollama::start("first", SMALL).await];
+        if let Some(window) = other_window {
+            servers.push(Ollama::start("other", window).await);
+        }
+        let nodes = mesh(Layout::OneNode, &Vec::from_iter(&servers)).await;
+        servers[0].loaded.store(0, Ordering::Relaxed);
+        sleep(REFRESH).await;
+        servers[0].server.close_connections();
+        sleep(Duration::from_secs(5)).await;
+        let list = nodes[0].get_json("/v1/mesh/servers").await;
+        let window = &list["nodes"][0]["models"][0]["default_windows"]["m:latest"];
+        assert_eq!(window.is_null(), is_watched, "beside {other_window:?}");
     }
 }
 
@@ -351,10 +370,11 @@ async fn an_idle_node_does_not_occupy_a_proxy_that_serves_one_connection_at_a_ti
     let ollama = Ollama::start("small", SMALL).await;
     let listener = lab::listen_at(lab::free_address());
     let url = format!("http://{}", listener.local_addr().unwrap());
-
     tokio::spawn(serial_proxy(listener, ollama.server.address));
     let provider = format!("{{name: small, type: ollama, base_url: '{url}'}}");
-    let node = TestNode::new("node").provider(&provider).start().await;
+    let large = Ollama::start("large", LARGE).await;
+    let node = TestNode::new("node").providers(&[provider, large.provider()]);
+    let node = node.start().await;
     ask(&node, &ollama).await;
     sleep(REFRESH).await;
     let servers = node.get_json("/v1/mesh/servers").await;

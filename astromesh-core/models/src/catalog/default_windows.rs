@@ -31,10 +31,6 @@ impl DefaultWindows {
         self.windows.get(&names::key(model)).copied()
     }
 
-    pub(super) fn is_any_confirmed(&self) -> bool {
-        self.windows.values().any(|window| window.is_confirmed)
-    }
-
     /// Records the window of a model in memory. Another program may have chosen it.
     pub(super) fn observe(&mut self, model: &str, tokens: u64) {
         let guess = DefaultWindow {

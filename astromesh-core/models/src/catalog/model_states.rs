@@ -84,11 +84,9 @@ impl ModelStates {
         self.0.lock().default_windows = DefaultWindows::default();
     }
 
-    /// Whether a window is confirmed, and no model is in memory. The owner could change it without any sign in the server's answers.
-    pub(crate) fn has_only_remembered_windows(&self) -> bool {
-        let answers = self.0.lock();
-        answers.loaded.as_ref().is_some_and(Entries::is_empty)
-            && answers.default_windows.is_any_confirmed()
+    /// Whether the server has said that no model is in memory.
+    pub(crate) fn has_nothing_loaded(&self) -> bool {
+        self.0.lock().loaded.as_ref().is_some_and(Entries::is_empty)
     }
 
     /// Whether a request has loaded a model since the server last said what is in memory.

@@ -3,9 +3,10 @@
 //! Ollama chooses the window by the memory of its GPU. It drops the oldest messages that do not fit, and answers 200 (`chatPrompt` in
 //! `server/prompt.go` of ollama/ollama). Other servers refuse such a prompt, and the next one gets it.
 
-use crate::ModelRequest;
 use crate::endpoint::client::ProviderClient;
 use crate::fit::ServerFit;
+use crate::{ModelRequest, names};
+use astromesh_core::api::ModelServer;
 
 /// As in English. Code and other languages have fewer, but with a lower number, prompts that fit would wait beside an idle server.
 const BYTES_PER_TOKEN: usize = 4;
@@ -30,6 +31,15 @@ pub(crate) fn comes_later(
     others.iter().any(|other| other.default_window > Some(own))
         && !others.iter().any(may_cost)
         && !wait.is_over(client.first_byte_timeout, &client.changes)
+}
+
+/// Whether `server` has a larger window for some model than the confirmed one of `other`.
+pub(crate) fn has_larger_window(server: &ModelServer, other: &ModelServer) -> bool {
+    other.confirmed_windows.iter().any(|model| {
+        let window = other.default_windows.get(model);
+        let mut windows = server.default_windows.iter();
+        windows.any(|(name, tokens)| names::is_same(name, model) && Some(tokens) > window)
+    })
 }
 
 /// Whether the text of the prompt probably has more tokens than the `window`.

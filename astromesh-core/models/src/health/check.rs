@@ -103,9 +103,9 @@ impl Health {
         self.record.is_unreachable() || self.catalog.known_models.is_stale(IDLE_TTL, now)
     }
 
-    /// Call this after a check. It watches for a restart if that would outdate a context window, and nothing else would show it.
+    /// Watches for a restart until the next check. Call this after a check.
     pub(crate) async fn begin_restart_watch(&self, client: &ProviderClient) {
-        if self.answers_lists() && self.catalog.states.has_only_remembered_windows() {
+        if self.answers_lists() {
             let address = self.address();
             self.restarts.begin(client, &self.endpoint, &address).await;
         }
