@@ -44,6 +44,8 @@ struct Settings {
     /// Whether it says that the model stays in memory for years.
     keeps_model: AtomicBool,
     is_stopped: AtomicBool,
+    /// Whether a proxy adds its name to the answers.
+    has_proxy: AtomicBool,
 }
 
 impl Ollama {
@@ -69,6 +71,12 @@ impl Ollama {
                 "/v1/models" => json!({"data": [{"id": "m:latest", "owned_by": "library"}]}),
                 "/api/tags" => json!({"models": [{"name": "m:latest"}]}),
                 "/api/ps" => json!({"models": Vec::from_iter((size > 0).then_some(model))}),
+                "/api/version" if current.has_proxy.load(Ordering::Relaxed) => {
+                    let mut response = reply_json(200, &json!({"version": "0.24.0"}))?;
+                    let name = header_map(&[("server", "gunicorn")]);
+                    response.headers_mut().extend(name);
+                    return Some(response);
+                }
                 _ if request.method == Method::GET => return reply(404, "text/plain", ""),
                 _ if is_failing.load(Ordering::Relaxed) => return reply(503, "text/plain", "busy"),
                 _ if request.body.contains("hang") => return None,
@@ -333,9 +341,16 @@ async fn a_quick_restart_is_noticed_while_no_model_is_in_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_smaller_window_is_watched_for_a_restart() {
-    for (other_window, is_watched) in [(None, false), (Some(SMALL), false), (Some(LARGE), true)] {
+async fn only_a_smaller_window_without_a_proxy_is_watched_for_a_restart() {
+    for (other_window, has_proxy, is_watched) in [
+        (None, false, false),
+        (Some(SMALL), false, false),
+        (Some(LARGE), false, true),
+        (Some(LARGE), true, false),
+    ] {
         let mut servers = vec![Ollama::start("first", SMALL).await];
+        let settings = &servers[0].settings;
+        settings.has_proxy.store(has_proxy, Ordering::Relaxed);
         if let Some(window) = other_window {
             servers.push(Ollama::start("other", window).await);
         }
@@ -346,7 +361,11 @@ async fn only_a_smaller_window_is_watched_for_a_restart() {
         sleep(Duration::from_secs(5)).await;
         let list = nodes[0].get_json("/v1/mesh/servers").await;
         let window = &list["nodes"][0]["models"][0]["default_windows"]["m:latest"];
-        assert_eq!(window.is_null(), is_watched, "beside {other_window:?}");
+        assert_eq!(
+            window.is_null(),
+            is_watched,
+            "{other_window:?}, {has_proxy}"
+        );
     }
 }
 

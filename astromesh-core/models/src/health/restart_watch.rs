@@ -3,8 +3,9 @@
 //! Ollama restarts between two health checks, and its API shows nothing of that. But the restart closes a connection that is open then.
 
 use crate::endpoint::client::ProviderClient;
-use crate::endpoint::{CHECK_TIMEOUT, Endpoint, MAX_LIST_BYTES};
+use crate::endpoint::{CHECK_TIMEOUT, Endpoint};
 use hyper::Uri;
+use hyper::header::{SERVER, VIA};
 use parking_lot::Mutex;
 use std::io::ErrorKind;
 use std::net::TcpStream;
@@ -19,25 +20,21 @@ const TRIAL_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct RestartWatch {
     connection: Mutex<Option<TcpStream>>,
-    /// A proxy that serves one connection at a time is not watched, because all its clients would wait.
-    answers_beside: OnceCell<bool>,
+    /// A proxy is not watched: the connection would occupy one of its workers, and outlast a restart of Ollama.
+    is_proxy: OnceCell<bool>,
 }
 
 impl RestartWatch {
     /// Opens the connection to the `address` of the `server`. If that fails, the next health check finds out why.
     pub(crate) async fn begin(&self, client: &ProviderClient, server: &Endpoint, address: &Uri) {
-        if self.answers_beside.get() == Some(&false) {
+        if self.is_proxy.get() == Some(&true) {
             return;
         }
         let Ok(Some(connection)) = timeout(CHECK_TIMEOUT, client.connect(address)).await else {
             return;
         };
-        let answers = || async {
-            let question = server.question("/api/version", None);
-            let answer = client.ask(question, MAX_LIST_BYTES, TRIAL_TIMEOUT).await;
-            answer.is_some()
-        };
-        if *self.answers_beside.get_or_init(answers).await {
+        let is_proxy = self.is_proxy.get_or_init(|| is_proxy(client, server));
+        if !*is_proxy.await {
             // It stays non-blocking, and wakes nobody.
             *self.connection.lock() = connection.into_std().ok();
         }
@@ -53,4 +50,13 @@ impl RestartWatch {
             Err(error) => error.kind() == ErrorKind::ConnectionReset,
         }
     }
+}
+
+/// Ollama answers beside an open connection, and does not name itself in a header.
+async fn is_proxy(client: &ProviderClient, server: &Endpoint) -> bool {
+    let answer = client.send(server.question("/api/version", None), true);
+    let Ok(Ok(response)) = timeout(TRIAL_TIMEOUT, answer).await else {
+        return true;
+    };
+    response.headers().contains_key(SERVER) || response.headers().contains_key(VIA)
 }
