@@ -11,7 +11,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let usage = "usage: jobs ADDRESS FOLDER [SEED]...";
     let (own, folder) = (args.next().ok_or(usage)?, args.next().ok_or(usage)?);
     let mut config = maia::Config::with_seeds(args)?;
-    // With one name, staging and production merge if one gets an address of the other.
+    // Instances with different mesh names reject each other.
     if let Ok(name) = std::env::var("MESH") {
         config.mesh = name.parse()?;
     }

@@ -11,7 +11,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: schedule ADDRESS [SEED]...")?;
     let mut config = Config::with_seeds(args)?;
-    // With one name, staging and production merge if one gets an address of the other.
+    // Instances with different mesh names reject each other.
     if let Ok(name) = std::env::var("MESH") {
         config.mesh = name.parse()?;
     }

@@ -14,11 +14,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut me = maia::identity("worker", listener.local_addr()?)?;
     me.services.push("jobs".parse()?);
     let mut config = Config::with_seeds(args)?;
-    // With one name, staging and production merge if one gets an address of the other.
+    // Instances with different mesh names reject each other.
     if let Ok(name) = std::env::var("MESH") {
         config.mesh = name.parse()?;
     }
-    let mesh = Mesh::join(config, me).await?;
+    // Without a key, the mesh stays on this machine.
+    let mesh = match std::env::var("MESH_KEY") {
+        Ok(key) => Mesh::builder(config, me).key(&key.parse()?).join().await?,
+        Err(_) => Mesh::join(config, me).await?,
+    };
     eprintln!("this instance has the id {}", mesh.me().id());
     tokio::spawn(mesh.events().log_with(|event| eprintln!("{event}")));
     let routes = Router::new()

@@ -17,7 +17,7 @@ fn main() -> Result<(), Error> {
     let mut args = std::env::args().skip(1);
     let own = args.next().ok_or("usage: service_smol ADDRESS [SEED]...")?;
     let mut config = Config::with_seeds(args)?;
-    // With one name, staging and production merge if one gets an address of the other.
+    // Instances with different mesh names reject each other.
     if let Ok(name) = std::env::var("MESH") {
         config.mesh = name.parse()?;
     }

@@ -39,7 +39,7 @@ async fn main() -> Result<(), Error> {
     let listener = TcpListener::bind(own).await?;
     let me = maia::identity("sharer", listener.local_addr()?)?;
     let mut config = Config::with_seeds(args)?;
-    // With one name, staging and production merge if one gets an address of the other.
+    // Instances with different mesh names reject each other.
     if let Ok(name) = std::env::var("MESH") {
         config.mesh = name.parse()?;
     }

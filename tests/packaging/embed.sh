@@ -12,9 +12,10 @@ trap 'rm -r "$project"' EXIT
 
 {
     printf '[package]\nname = "embedder"\nedition = "2024"\n\n'
-    sed -n '/^```toml$/,/^```$/{/^```/d;s/"tokio"\]/"tls"]/;p}' maia/README.md |
+    # shellcheck disable=SC2016 # the fence of a block
+    sed -n '/^```toml$/,/^```$/{/^```/d;p}' maia/README.md |
         sed -E "/^astromesh-maia /s#(path|version) = \"[^\"]*\"#path = \"$package\"#"
-    printf 'serde_json = "1"\n' # with the feature `tls`, for the agent
+    printf 'serde_json = "1"\n' # for the agent
 } >"$project/Cargo.toml"
 mkdir -p "$project/src/bin"
 cp examples/{hello,service,schedule,agent,own_rules,without_network}.rs "$project/src/bin"

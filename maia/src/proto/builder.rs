@@ -46,6 +46,13 @@ impl NodeBuilder {
         self
     }
 
+    /// Narrows the merge policy that is set to members at loopback addresses.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn admit_only_loopback(mut self) -> Self {
+        self.admission = self.admission.only_loopback();
+        self
+    }
+
     /// Sets the rule that says when a silent member is suspect and dead. Defaults to
     /// [`FixedTimeouts`](crate::failure_detector::FixedTimeouts).
     pub fn failure_detector(mut self, detector: impl FailureDetector + 'static) -> Self {

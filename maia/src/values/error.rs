@@ -57,6 +57,7 @@ pub enum BuildError {
     /// A setting of [`Config`](crate::Config) is not valid, or conflicts with another one.
     Config(Invalid),
     /// Other nodes would reject the [`Identity`](crate::Identity), for example because its address is 0.0.0.0 or its record is too large.
+    /// A `Mesh` without a key also fails so at an address other than loopback, unless it trusts its network.
     Identity(Invalid),
     /// The time of day cannot be written into a record. Set the clock of the machine.
     Clock(Invalid),

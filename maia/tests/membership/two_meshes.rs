@@ -65,6 +65,73 @@ fn a_reused_address_does_not_merge_two_meshes() {
     }
 }
 
+/// What keeps two deployments apart.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Identified {
+    Not,
+    ByNodeNames,
+    ByMeshName,
+}
+
+/// Starts a replica on the machine `name`.
+fn start_replica(mesh: &mut Sim, identified: Identified, name: &str, seeds: &[&str]) {
+    if identified == Identified::ByMeshName {
+        mesh.config().mesh = names("billing");
+    }
+    match identified {
+        Identified::ByNodeNames => mesh.start(name, seeds),
+        _ => mesh.start_named(name, "worker", seeds),
+    }
+}
+
+/// The pauses after a crash: the member is then alive, suspect, dead, and removed.
+const PAUSES: [u64; 4] = [0, 20, 40, 600];
+
+#[test]
+fn replicas_of_two_deployments_stay_apart_if_one_gets_an_address_of_the_other() {
+    // The first node is a replica too, or another program.
+    for (pause, first) in PAUSES
+        .into_iter()
+        .flat_map(|it| [(it, "worker"), (it, "api")])
+    {
+        let mut mesh = Sim::empty(pause, Config::default());
+        mesh.start_named("ana", first, &[]);
+        for (name, seeds) in [("lost", &["ana"][..]), ("ian", &["ana"]), ("bob", &[])] {
+            start_replica(&mut mesh, Identified::Not, name, seeds);
+        }
+        mesh.run_for(secs(10));
+        mesh.crash("lost");
+        mesh.run_for(secs(pause));
+        start_replica(&mut mesh, Identified::Not, "lost", &["bob"]);
+        mesh.run_for(secs(300));
+        for (one, other) in [("ana", "bob"), ("ian", "lost"), ("bob", "ian")] {
+            let belief = mesh.belief(one, other);
+            assert_eq!(belief, None, "{first}, {pause} s: {one} knows {other}");
+        }
+        assert_eq!(mesh.belief("bob", "lost"), Some(Alive));
+    }
+}
+
+#[test]
+fn a_node_that_restarts_without_a_seed_is_found_again_if_a_name_identifies_it() {
+    for identified in [Identified::ByNodeNames, Identified::ByMeshName] {
+        for pause in PAUSES {
+            let mut mesh = Sim::empty(pause, Config::default());
+            for (name, seeds) in [("seed", &[][..]), ("ana", &["seed"]), ("bob", &["seed"])] {
+                start_replica(&mut mesh, identified, name, seeds);
+            }
+            mesh.run_for(secs(10));
+            mesh.crash("seed");
+            mesh.crash("bob");
+            mesh.run_for(secs(pause));
+            start_replica(&mut mesh, identified, "bob", &["seed"]);
+            mesh.run_for(secs(300));
+            let beliefs = [mesh.belief("ana", "bob"), mesh.belief("bob", "ana")];
+            assert_eq!(beliefs, [Some(Alive); 2], "{identified:?}, {pause} s");
+        }
+    }
+}
+
 #[test]
 fn a_running_mesh_can_be_renamed() {
     let nodes = ["ana", "bob", "eve", "ian"];

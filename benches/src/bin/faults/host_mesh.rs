@@ -47,7 +47,7 @@ impl HostMesh {
             );
             let seeds: &[&Url] = if host == 1 { &[] } else { &[&seed] };
             // As in containers, the daemon listens on all addresses and the default port.
-            let spec = lab::spec(&name, "", "", settings, seeds);
+            let spec = lab::spec(&name, "host: 0.0.0.0", "", settings, seeds);
             let daemon = DaemonProcess::start(change(host, command), &name, &url, &spec).await;
             daemons.push(daemon);
         }

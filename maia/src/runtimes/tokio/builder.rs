@@ -6,13 +6,14 @@ use super::{HttpTransport, Mesh, MeshInner};
 #[cfg(feature = "tls")]
 use crate::key::{self, Keys};
 use crate::load_balancing::selector::Selector;
+use crate::proto::NodeBuilder;
 use crate::runtimes::driver::{Driver, DriverBuilder};
 use crate::state_machine::election::Election;
 use crate::state_machine::failure_detector::FailureDetector;
 use crate::state_machine::join::former::FormerMember;
 use crate::state_machine::merge::policy::MergePolicy;
 use crate::values::config::Config;
-use crate::values::error::BuildError;
+use crate::values::error::{BuildError, Invalid};
 use crate::values::identity::Identity;
 #[cfg(feature = "tls")]
 use crate::values::identity::Metadata;
@@ -40,6 +41,7 @@ use std::time::Duration;
 #[must_use = "`join` starts the node"]
 pub struct MeshBuilder {
     driver: DriverBuilder,
+    trusts_network: bool,
     #[cfg(feature = "tls")]
     keys: Option<Keys>,
 }
@@ -49,6 +51,7 @@ impl Mesh {
     pub fn builder(config: Config, me: Identity) -> MeshBuilder {
         MeshBuilder {
             driver: Driver::builder(config, me),
+            trusts_network: false,
             #[cfg(feature = "tls")]
             keys: None,
         }
@@ -56,13 +59,31 @@ impl Mesh {
 }
 
 impl MeshBuilder {
-    /// Sets the keys of the mesh. Each node needs one of them. Defaults to none, so that every program that reaches the port can join.
+    /// Sets the keys of the mesh. Each node needs one of them. Defaults to none, so that the mesh stays on this machine.
     ///
     /// The node calls others only with TLS, and [`Mesh::serve`] answers only nodes that have a key. If you use [`Mesh::answer`]
     /// instead, accept the connections with [`Tls::accept`]. The metadata of the node says which keys it has: [`key::METADATA`].
     #[cfg(feature = "tls")]
     pub fn key(mut self, keys: &Keys) -> Self {
         self.keys = Some(keys.clone());
+        self
+    }
+
+    /// Lets a mesh without a key span machines. **Every program that reaches the port can then join,** read the requests that it gets, and
+    /// answer them. That includes the clients of a proxy that forwards `/v1/mesh/`, from any address.
+    ///
+    /// Without a key and without this call, the node needs a loopback address, and admits only members at loopback addresses, also after
+    /// [`Command::Url`](crate::Command::Url). With a key, this call has no effect.
+    /// ```
+    /// use maia::{BuildError, Config, Identity, Mesh};
+    ///
+    /// /// Only the instances of this service can reach each other's ports.
+    /// async fn start(config: Config, me: Identity) -> Result<Mesh, BuildError> {
+    ///     Mesh::builder(config, me).trust_network().join().await
+    /// }
+    /// ```
+    pub fn trust_network(mut self) -> Self {
+        self.trusts_network = true;
         self
     }
 
@@ -115,8 +136,9 @@ impl MeshBuilder {
     /// Starts the node and returns at once, as [`Mesh::join`] does.
     ///
     /// # Errors
-    /// If the settings, the identity or the time of day are not valid.
-    pub async fn join(self) -> Result<Mesh, BuildError> {
+    /// If the settings, the identity or the time of day are not valid. Also if the identity has another address than loopback, and the
+    /// builder has neither a key nor [`trust_network`](Self::trust_network).
+    pub async fn join(mut self) -> Result<Mesh, BuildError> {
         let node = &self.driver.node;
         let on_loopback = Arc::new(AtomicBool::new(node.me.url.is_loopback()));
         let transport = HttpTransport::new(node.config.seeds.clone(), on_loopback);
@@ -126,8 +148,24 @@ impl MeshBuilder {
         if let Some(keys) = &self.keys {
             return start_with_key(self.driver, transport, keys);
         }
+        if !self.trusts_network {
+            self.driver.node = stay_on_machine(self.driver.node)?;
+        }
         Ok(Mesh(Arc::new(MeshInner::start(self.driver, transport)?)))
     }
+}
+
+/// Checks the members' addresses, and not those of callers: behind a proxy on this machine, each caller is at a loopback address.
+fn stay_on_machine(node: NodeBuilder) -> Result<NodeBuilder, BuildError> {
+    let url = &node.me.url;
+    // The check of the identity has a better error for 0.0.0.0.
+    if url.is_loopback() || url.is_unspecified() {
+        return Ok(node.admit_only_loopback());
+    }
+    let reason = format!(
+        "without a key, every program that reaches {url} could join: use a loopback address, or call `key` (feature `tls`) or `trust_network` on `Mesh::builder`"
+    );
+    Err(BuildError::Identity(Invalid::new("url", reason)))
 }
 
 #[cfg(feature = "tls")]

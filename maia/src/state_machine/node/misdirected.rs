@@ -8,7 +8,7 @@
 use crate::state_machine::node::Node;
 use crate::values::address::Url;
 use crate::values::event::Event;
-use crate::values::id::MeshNames;
+use crate::values::id::{MeshNames, Name};
 use crate::values::message::{Caller, MemberUpdate, MeshRejection, MeshRequest};
 
 impl Node {
@@ -45,7 +45,19 @@ impl Node {
             || self.claims.contain(to)
             || self.join.is_seed(to)
             || self.join.former.expects(to, &record.info.name)
-            || is_restarted
+            || is_restarted && !self.may_be_of_other_deployment(to, &record.info.name)
+    }
+
+    /// Whether a node with this name at `to` may belong to another deployment of the same program. A name that replicas share
+    /// identifies nobody, and neither a key nor a name of the mesh keeps the deployments apart.
+    ///
+    /// Seeds and former members need no such check: the program has named their addresses, and may have no other way to its mesh.
+    fn may_be_of_other_deployment(&self, to: &Url, name: &Name) -> bool {
+        if self.config.requires_key || !self.config.mesh.share_a_name(&MeshNames::default()) {
+            return false;
+        }
+        let mut others = self.table.iter().filter(|member| member.url() != to);
+        self.local.record.info.name == *name || others.any(|member| member.info().name == *name)
     }
 
     /// Reports another mesh, at most once an hour.
