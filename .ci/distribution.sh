@@ -33,7 +33,7 @@ part_cluster() {
 part_debian() {
     cargo_tool cargo-deb@3.8.0
     # The test reports what is missing.
-    apt_tools mmdebstrap || true
+    apt_tools ip:iproute2 mmdebstrap || true
     step 'Debian package' unoptimized \
         optional 'the Debian package: it needs root, dpkg, and a machine without Astromesh' tests/packaging/package.sh
 }

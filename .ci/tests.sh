@@ -8,6 +8,7 @@ part_tests() {
     step 'compilation of the tests' cargo test --locked --workspace --no-run
     background_step 'machines that sleep' 'machines that sleep and are woken: this needs root and iproute2' tests/sleep/run
     background_step 'the first minute' 'two machines that join by a code: this needs root, iproute2, iptables and curl' tests/first_minute/obstacles.py
+    background_step 'strangers' 'strangers at each way to start: this needs root, iproute2 and curl' tests/first_minute/strangers.py
     step 'tests' cargo_tests
     step 'slow tests' tests/checks/ignored.sh slow
     step 'tests that need other programs or root' ignored_tests

@@ -5,7 +5,6 @@ metadata:
   name: full
 spec:
   api:
-    host: 0.0.0.0
     port: 8000
   services:
     api: true

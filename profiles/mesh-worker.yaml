@@ -6,7 +6,6 @@ metadata:
   name: mesh-worker
 spec:
   api:
-    host: 0.0.0.0
     port: 8000
   services:
     api: true

@@ -68,7 +68,7 @@ fn each_key_without_effect_has_a_warning() {
         ),
         (
             "",
-            "mesh: {enabled: true, bind: '127.0.0.1:8000'}",
+            "mesh: {enabled: true, bind: '10.0.0.7:8000'}",
             "spec.mesh.bind does not say",
         ),
         (

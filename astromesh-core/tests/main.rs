@@ -7,6 +7,7 @@ mod file_edit;
 mod http;
 mod ignored;
 mod key_settings;
+mod listen_host;
 mod mistakes;
 mod providers;
 mod reference;

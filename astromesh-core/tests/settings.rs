@@ -193,8 +193,9 @@ fn each_profile_has_the_expected_services_and_peers() {
             }
             assert_eq!(
                 (settings.api.host.to_string().as_str(), settings.api.port),
-                ("0.0.0.0", 8000)
+                ("127.0.0.1", 8000)
             );
+            assert_eq!(settings.check_host().is_ok(), name == "full", "{name}");
             assert_eq!(settings.warnings, [""; 0], "{name}");
         }
     }

@@ -96,7 +96,11 @@ fn execute(options: &Options) -> Result<(), ExitError> {
         }
         _ => {}
     }
-    let load = || Settings::load(&flags, &environment).map_err(ExitError::configuration);
+    let load = || {
+        let settings = Settings::load(&flags, &environment).map_err(ExitError::configuration)?;
+        settings.check_host().map_err(ExitError::configuration)?;
+        Ok(settings)
+    };
     let mut settings = load()?;
     if options.check {
         return print_check(&settings);

@@ -34,9 +34,12 @@ pub(crate) fn print_check(settings: &Settings) -> Result<(), ExitError> {
         [] => String::new(),
         names => format!("; models of: {}", names.join(", ")),
     };
-    let clients = match settings.rejects_public_clients() {
-        true => "; without a key, clients with public addresses are rejected",
-        false => "",
+    let clients = if settings.is_closed_by_default() {
+        "; without a key or --host, other machines cannot connect"
+    } else if settings.rejects_public_clients() {
+        "; without a key, clients with public addresses are rejected"
+    } else {
+        ""
     };
     print(&format!(
         "{} is valid: node {}, role {}, on {}:{}; {mesh}; agents: {agents}{models}{clients}",
@@ -65,6 +68,11 @@ pub(crate) fn log_start(daemon: &Daemon, settings: &Settings) {
     );
     if let Some(problem) = settings.folder_problem() {
         log::warn!(target: LOG, "{problem}");
+    }
+    if settings.is_closed_by_default()
+        && let Some(note) = settings.loopback_note()
+    {
+        log::info!(target: LOG, "{note}");
     }
     if shares_ollama {
         log::warn!(

@@ -45,6 +45,8 @@ RUN chmod -R u=rwX,go=rX /etc/astromesh /opt/astromesh && chmod 755 /opt/astrome
     && echo 'astromesh:x:65532:65532:Astromesh:/run/astromesh:/bin/false' >> /etc/passwd \
     && echo 'astromesh:x:65532:' >> /etc/group
 ENV PATH=/opt/astromesh:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+# Outside the image, a node without a key listens on loopback. This is for commands that replace the entrypoint, as in the chart.
+ENV ASTROMESH_DEFAULT_HOST=0.0.0.0
 USER 65532:65532
 WORKDIR /run/astromesh
 EXPOSE 8000

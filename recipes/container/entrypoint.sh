@@ -6,6 +6,9 @@
 # Tests set ASTROMESH_ETC to another folder for the configuration.
 set -eu
 
+# A container listens on all its addresses, unless its configuration or --host names one.
+export ASTROMESH_DEFAULT_HOST="${ASTROMESH_DEFAULT_HOST:-0.0.0.0}"
+
 etc=${ASTROMESH_ETC:-/etc/astromesh}
 config=$etc/runtime.yaml
 # In the image, the configuration is a link into /dev/shm, which each container may write and which is not on the volume.

@@ -25,6 +25,7 @@ LAUNCHED_BY = {
     "tests/openapi/": "tests/openapi/run",
     "tests/real_model/context_windows.py": "tests/real_model/run",
     "tests/real_model/differential.py": "tests/real_model/run",
+    "tests/real_model/names.py": "tests/real_model/run",
     "tests/real_model/ollama_program.py": "tests/real_model/run",
     "tests/sleep/run": "tests/first_minute/machines.py",
 }

@@ -84,7 +84,7 @@ class Node:
     def write_configuration(self):
         seeds = [f"http://{SUBNET}.{10 + place}:{PORT}" for place in range(len(GATEWAYS) + 1)]
         mesh = {"enabled": True, "node_name": self.name, "seeds": seeds, "gossip_interval": 1, "failure_timeout": 5, "dead_timeout": 10}
-        spec = {"mesh": mesh, "api": {"threads": 1}, "limits": {"stop_timeout": STOP_TIMEOUT, "session_messages": 1000}}
+        spec = {"mesh": mesh, "api": {"host": "0.0.0.0", "threads": 1}, "limits": {"stop_timeout": STOP_TIMEOUT, "session_messages": 1000}}
         agents = {}
         if self.servers:
             url, model = self.servers.url, {"primary": {"provider": "p", "model": "m"}}

@@ -120,13 +120,16 @@ if [[ -x $daemon ]]; then
             if (text ~ /kind: Agent/) printf "%s", text > (path "/agents/example.agent.yaml")
             else runtime = text
             printf "%s", runtime > (path "/runtime.yaml")
+            if (FILENAME ~ /containers/) system("touch " path "/for-image")
         }
         inside { text = text $0 "\n" }' docs/*.md docs/*/*.md
     # The pages name this file as their key_file.
     install -m 600 tests/released/0.1.2/home/.astromesh/mesh.key "$folder/mesh.key"
     for configuration in "$folder"/*/; do
         configurations=$((configurations + 1))
-        tests/support/launch.sh PAID_API_KEY=invented "$PWD/$daemon" --config "$configuration" --check >/dev/null ||
+        variables=(PAID_API_KEY=invented)
+        [[ ! -e $configuration/for-image ]] || variables+=(ASTROMESH_DEFAULT_HOST=0.0.0.0)
+        tests/support/launch.sh "${variables[@]}" "$PWD/$daemon" --config "$configuration" --check >/dev/null ||
             report_error "a configuration in the documents is not valid"
     done
 else

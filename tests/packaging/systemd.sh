@@ -188,6 +188,30 @@ a_node_starts_beside_a_stopped_or_removed_service() {
     done
 }
 
+# The machine has no network, so the stranger comes through a virtual cable.
+stranger_gets() {
+    local pid address=192.168.7.1
+    pid=$(docker inspect --format '{{.State.Pid}}' "$container")
+    # shellcheck disable=SC2016 # for the inner shell
+    says "status $1" unshare --net bash -ec '
+        ip link add stranger type veth peer name owner netns "$1"
+        ip address add 192.168.7.2/24 dev stranger && ip link set stranger up
+        nsenter --target "$1" --net sh -ec "ip address add $2/24 dev owner && ip link set owner up"
+        curl -sS -m 30 -w "status %{http_code}" "http://$2:8000/v1/agents/echo/run" -d "{\"query\": \"hi\"}" || true
+        ip link delete stranger' - "$pid" "$address"
+}
+
+# a_new_service_admits_no_stranger COMMAND: the command installs the service.
+a_new_service_admits_no_stranger() {
+    boot
+    as_user "$1"
+    within 60 as_user 'astromeshctl run echo hello'
+    stranger_gets 000
+    says 'cannot connect' as_user 'astromeshctl doctor'
+    as_user 'sudo astromeshd --invite'
+    stranger_gets 401
+}
+
 run_test 'systemd starts' boot
 run_test 'a running node becomes the service, with its agent, batch and usage' a_running_node_becomes_the_service
 run_test 'its user needs no sudo, and other users get no key' the_user_needs_no_sudo_and_others_get_no_key
@@ -209,4 +233,6 @@ run_test 'a strict umask closes only the data' a_strict_umask_closes_only_the_da
 run_test 'systemd starts on a fifth machine' boot
 run_test 'a service without a free port gets one from --invite' a_service_without_a_free_port_gets_one_from_invite
 run_test 'a node starts beside a stopped or removed service' a_node_starts_beside_a_stopped_or_removed_service
+run_test 'a new service admits no stranger' a_new_service_admits_no_stranger 'sudo /opt/usr/bin/astromeshctl service install'
+run_test 'a new package admits no stranger' a_new_service_admits_no_stranger 'sudo dpkg --install /astromesh.deb; sudo astromeshctl service install'
 conclude

@@ -2,12 +2,15 @@
 //!
 //! A request waits only if its answer depends on it: the check of a token, data that can be deleted, and "not found". Without a quorum,
 //! a node cannot know that it has missed nothing. So the word of one member is enough, and after `LONGEST_WAIT` the node answers by
-//! what it knows: refusing would disable a lone laptop, and the first machine after a power cut.
+//! what it knows: refusing would disable a lone laptop, and the first machine after a power cut. Only a newcomer refuses tokens beyond
+//! that time, because it knows nothing of a mesh that others have begun.
 
 use crate::members::announced::is_alive;
 use astromesh_core::clock;
-use maia::Config;
+use astromesh_core::config::settings::{MeshSettings, Seed};
 use maia::view::View;
+use maia::{Config, Url};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -43,6 +46,7 @@ pub struct CatchUp {
     has_key: bool,
     /// Whether `expected_nodes` says that no other node runs. This node is then the quorum.
     expects_no_member: bool,
+    is_newcomer: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -93,13 +97,22 @@ impl State {
     }
 }
 
+/// Whether the node at `own` may be the first of its mesh: it has no seeds, or is among them. `resolved` are their addresses. The node
+/// also finds itself by calling its seeds, but behind NAT it may be unable to.
+pub(crate) fn may_be_first(mesh: &MeshSettings, resolved: &[Url], own: &Url) -> bool {
+    let is_own = |seed: &Seed| matches!(seed, Seed::Place(url) if url == own);
+    mesh.seeds.is_empty() || mesh.seeds.iter().any(is_own) || resolved.contains(own)
+}
+
 impl CatchUp {
-    pub(crate) fn new(config: &Config, has_key: bool) -> Self {
+    /// A newcomer has seeds, is not known to be among them, and has never had a member.
+    pub(crate) fn new(config: &Config, has_key: bool, is_newcomer: bool) -> Self {
         Self {
             state: watch::Sender::new(State::after_absence(false, has_key)),
             gossip_interval: config.gossip_interval,
             has_key,
             expects_no_member: config.expected_nodes == Some(1),
+            is_newcomer: AtomicBool::new(has_key && is_newcomer),
         }
     }
 
@@ -217,13 +230,26 @@ impl CatchUp {
         self.state.borrow().lacks(list)
     }
 
+    /// Whether the node has yet to learn for the first time which tokens are revoked.
+    pub fn is_newcomer(&self) -> bool {
+        self.is_newcomer.load(Ordering::Relaxed)
+    }
+
+    /// Call this when a seed turns out to be this node. It may be the first node of its mesh, which nobody can tell anything.
+    pub(crate) fn found_among_seeds(&self) {
+        self.is_newcomer.store(false, Ordering::Relaxed);
+    }
+
     /// Notes that a member has sent `list` after this absence, or that none will.
     pub fn finish(&self, list: List, absence: Absence) {
         self.state.send_modify(|state| {
             // An answer from before a further pause is as old as the view.
             if state.absence == absence {
                 match list {
-                    List::Revocations => state.lacks_revocations = false,
+                    List::Revocations => {
+                        state.lacks_revocations = false;
+                        self.is_newcomer.store(false, Ordering::Relaxed);
+                    }
                     List::Deletions => state.lacks_deletions = false,
                 }
             }

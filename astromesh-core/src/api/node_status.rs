@@ -125,6 +125,9 @@ pub struct NodeStatus {
     /// Says that this source hides the file that `--invite` or `--join` wrote. Absent if it does not, and in older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_note: Option<String>,
+    /// Says that it listens on loopback, and how to admit other machines. Absent if it listens on the network, and in older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loopback_note: Option<String>,
     /// The folder of its agent files. Absent without the service `agents`, and in older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agents_dir: Option<String>,

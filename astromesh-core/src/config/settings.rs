@@ -23,6 +23,7 @@ mod ignored;
 mod key;
 mod layers;
 mod limits;
+mod listen_host;
 mod local_api;
 mod logging;
 mod memory;
@@ -98,6 +99,7 @@ pub struct Settings {
     /// What the program has found wrong with its system, such as a low limit of open files. The node reports these until it stops.
     pub system_warnings: Vec<String>,
     was_removed: bool,
+    is_closed_by_default: bool,
     /// The kind of node, for people: `ASTROMESH_ROLE`, else the file's `metadata.name` without `mesh-`, else `custom`.
     pub role: Name,
     /// The node's name: `spec.mesh.node_name` or `ASTROMESH_NODE_NAME`, else the host name. It is used without a mesh too.
@@ -148,9 +150,10 @@ pub struct Settings {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct Api {
-    /// The address to listen on: one of this machine, or all.
+    /// The address to listen on: one of this machine, or 0.0.0.0 for all. By default all with a key, with `open` and in the image, and
+    /// else 127.0.0.1. Without a key, every machine that reaches this address can use the node and join it.
     #[serde(deserialize_with = "listen_address")]
-    #[cfg_attr(feature = "schema", schemars(with = "String"))]
+    #[cfg_attr(feature = "schema", schemars(with = "String", extend("default" = "127.0.0.1")))]
     pub host: IpAddr,
     /// The port for clients and other nodes.
     // Tests set 0 for a free port; files cannot.
@@ -451,6 +454,7 @@ impl Settings {
             warnings,
             system_warnings: Vec::new(),
             was_removed,
+            is_closed_by_default: false,
             role: file.parse("metadata.name", role, Name::new)?,
             node_name,
             api,
@@ -475,6 +479,7 @@ impl Settings {
             flags: flags.clone(),
             file,
         };
+        settings.close_by_default();
         let ignored = ignored::warnings(&settings);
         settings.warnings.extend(ignored);
         Ok(settings)
@@ -531,11 +536,6 @@ impl Settings {
         mesh.map_or_else(String::new, |mesh| mesh.config.mesh.to_string())
     }
 
-    /// Whether clients at public addresses are rejected, which other machines could be.
-    pub fn rejects_public_clients(&self) -> bool {
-        self.key.is_none() && !self.api.open && !self.api.host.is_loopback()
-    }
-
     /// Whether nodes and clients need the key or a token. While nodes without a key are accepted, they forward requests without
     /// a token.
     pub fn requires_key(&self) -> bool {
@@ -555,7 +555,8 @@ impl Settings {
 
 /// Whether there is no file, no address to listen on, no seed, and no variable of ours or of a model provider.
 fn is_unconfigured(origin: &Origin, flags: &Flags, environment: &Environment) -> bool {
-    let is_setting = |name: &str| name.starts_with("ASTROMESH_") || ProviderKind::reads(name);
+    let is_ours = |name: &str| name.starts_with("ASTROMESH_") && name != layers::DEFAULT_HOST;
+    let is_setting = |name: &str| is_ours(name) || ProviderKind::reads(name);
     let has_flag = flags.host.is_some() || !flags.seeds.is_empty();
     matches!(origin, Origin::BuiltIn(_)) && !has_flag && !environment.names().any(is_setting)
 }

@@ -1,5 +1,6 @@
 //! A node that has started or was paused catches up before it answers, and delays only the requests that depend on that.
 
+mod newcomers;
 mod waits;
 
 use super::background_calls::{administer, start_behind};

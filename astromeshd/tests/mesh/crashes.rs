@@ -238,7 +238,7 @@ async fn a_partition_heals_into_one_mesh_with_one_leader() {
     for host in 1..=4 {
         let name = format!("node-{host}");
         let seeds: Vec<_> = nodes.first().map(|node| &node.url).into_iter().collect();
-        let spec = spec(&name, "", "", SCALED, &seeds);
+        let spec = spec(&name, "host: 0.0.0.0", "", SCALED, &seeds);
         let url = format!("http://{}:8000", network.address(host));
         nodes.push(
             DaemonProcess::start(network.on_host(host, &program()), &name, &url, &spec).await,
@@ -347,7 +347,7 @@ async fn a_request_goes_elsewhere_if_large_packets_are_lost() {
         let name = format!("node-{host}");
         let seeds: Vec<_> = nodes.first().map(|node| &node.url).into_iter().collect();
         let url = format!("http://{}:8000", network.address(host));
-        let spec = spec(&name, "", services, QUICK, &seeds);
+        let spec = spec(&name, "host: 0.0.0.0", services, QUICK, &seeds);
         let command = network.on_host(host, &program());
         nodes.push(DaemonProcess::start(command, &name, &url, &spec).await);
     }

@@ -1,6 +1,8 @@
 //! What a node remembers of its members across a restart, and what `mesh leave` and `mesh forget` make all nodes forget.
 
-use crate::support::{QUICK, TestNode, alive, folder_with_agent, get, post, run, wait_for_members};
+use crate::support::{
+    QUICK, TestNode, alive, folder_with_agent, get, kill_and_wait, post, run, wait_for_members,
+};
 use astromesh_core::config::settings::Environment;
 use astromeshd::Daemon;
 use lab::{eventually, free_port};
@@ -192,4 +194,20 @@ async fn a_node_that_left_rejoins_after_a_restart_only_on_request() {
     assert_eq!(post(&laptop, "/v1/mesh/join", OWN).await.status, 200);
     settle(&[&desk, &laptop]).await;
     assert!(two.has_stored(&one));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_restarts_without_its_folder_and_its_seed_is_found_again() {
+    let [seed, ana, bob] = ["seed", "ana", "bob"].map(Machine::new);
+    let first = seed.start(&[]).await;
+    let (at_ana, at_bob) = (ana.start(&[&seed]).await, bob.start(&[&seed]).await);
+    settle(&[&first, &at_ana, &at_bob]).await;
+    kill_and_wait(first).await;
+    kill_and_wait(at_bob).await;
+    let without_folder = Machine {
+        folder: TempDir::new().unwrap(),
+        ..bob
+    };
+    let at_bob = without_folder.start(&[&seed]).await;
+    wait_for_members(&[&at_ana, &at_bob]).await;
 }

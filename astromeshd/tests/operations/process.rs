@@ -224,7 +224,7 @@ fn check_rejects_settings_that_prevent_the_start() {
         ),
     ] {
         let (_folder, path) = config(&format!("{mesh}{more}\n"));
-        let (output, code) = run(&["--config", &path, "--check"]);
+        let (output, code) = run(&["--config", &path, "--host", "127.0.0.1", "--check"]);
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(code, 2, "{more}: {stderr}");
         assert!(stderr.contains(expected), "{more}: {stderr}");

@@ -31,6 +31,9 @@ const MEMBERS: &str = "members";
 /// Is there if the node has lost its mesh because its key is revoked. The settings then have a warning.
 const REMOVED: &str = "removed";
 
+/// The members that a node has had, in the folder of the node. Its first member makes the file.
+const FORMER_MEMBERS: &str = "members.json";
+
 /// The own key of a machine, in the folder of the node.
 const MACHINE_KEY: &str = "machine.key";
 
@@ -55,6 +58,18 @@ impl OwnFolder {
     /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The folders of all nodes that have run here, each under its name.
+    pub fn node_folders(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
+        let of_nodes = entries.filter(|it| it.file_name().to_string_lossy().starts_with("node-"));
+        let mut folders: Vec<_> = of_nodes
+            .map(|it| it.path())
+            .filter(|it| it.is_dir())
+            .collect();
+        folders.sort();
+        folders
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -137,7 +152,9 @@ impl OwnFolder {
         // A JSON text is also YAML, whatever characters a path has.
         let quoted = |text: &str| serde_json::Value::from(text).to_string();
         let path = |name: &str| quoted(&self.file(name).to_string_lossy());
-        let host = flags.host.as_deref().unwrap_or("0.0.0.0");
+        // The key opens the node. With a named address, it would stay open if somebody removed the key.
+        let host = (flags.host.as_deref())
+            .map_or_else(String::new, |host| format!("host: {}\n    ", quoted(host)));
         format!(
             "# astromeshd --invite or --join wrote this. You can change it: docs/runtime.yaml explains all settings.\n\
              apiVersion: astromesh/v1\n\
@@ -146,7 +163,7 @@ impl OwnFolder {
              spec:\n  \
                find_servers: true\n  \
                api:\n    \
-                 host: {}\n    \
+                 {host}\
                  port: {port}\n    \
                  key_file: {}\n    \
                  trust_local: true\n  \
@@ -154,7 +171,6 @@ impl OwnFolder {
                  enabled: true\n    \
                  name: {}\n    \
                  seeds_file: {}\n",
-            quoted(host),
             path(KEYS),
             quoted(mesh),
             path(MEMBERS),
@@ -234,7 +250,17 @@ impl OwnFolder {
 
     /// Where the node keeps the members that it has had. `None` if it has no folder.
     pub(crate) fn former_members_file(settings: &Settings) -> Option<PathBuf> {
-        Self::node_file(settings, "members.json")
+        Self::node_file(settings, FORMER_MEMBERS)
+    }
+
+    /// Whether the node had a member before its start, also if all have left since or its seeds have changed. A `seeds_file` proves
+    /// nothing: `--join` and operators write one for a node that has met nobody.
+    pub(crate) fn has_had_members(settings: &Settings) -> bool {
+        // A node of `--invite` or `--join` that gets another host name keeps the revocations of its former folder.
+        let home = Self::of(&settings.environment).filter(|_| is_own(settings));
+        let mut folders = home.iter().flat_map(Self::node_folders);
+        Self::former_members_file(settings).is_some_and(|file| file.exists())
+            || folders.any(|folder| folder.join(FORMER_MEMBERS).exists())
     }
 
     /// The path of a file that belongs to this node alone. `None` if it has no folder.

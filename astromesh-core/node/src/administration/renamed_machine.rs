@@ -9,16 +9,15 @@ use astromesh_core::http::chain;
 use astromesh_core::text::text_file;
 use astromesh_mesh::{OwnFolder, is_own};
 use serde_json::json;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Copies the revoked clients from the folders of other names, if this node has no folder yet. Call it before anything creates that.
 pub(crate) fn inherit_revocations(settings: &Settings) {
     let Some(folder) = OwnFolder::of(&settings.environment).filter(|_| is_own(settings)) else {
         return;
     };
-    let (folder, name) = (folder.path(), &settings.node_name);
-    let (own, others) = (folder.join(node_folder_name(name)), node_folders(folder));
+    let (others, name) = (folder.node_folders(), &settings.node_name);
+    let own = folder.path().join(node_folder_name(name));
     if own.exists() || others.is_empty() {
         return;
     }
@@ -48,22 +47,11 @@ pub(crate) fn inherit_revocations(settings: &Settings) {
         return;
     }
     let file = own.join(Revocations::FILE);
-    let written = node_folder(folder, name)
+    let written = node_folder(folder.path(), name)
         .and_then(|_| text_file::replace(&file, &json!(revoked).to_string()));
     if let Err(error) = written {
         warn_of_loss(&format!("cannot write {}: {error}", file.display()));
     }
-}
-
-fn node_folders(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let of_nodes = entries.filter(|it| it.file_name().to_string_lossy().starts_with("node-"));
-    let mut folders: Vec<_> = of_nodes
-        .map(|it| it.path())
-        .filter(|it| it.is_dir())
-        .collect();
-    folders.sort();
-    folders
 }
 
 fn read(file: &Path) -> Result<Revocations, String> {

@@ -290,6 +290,7 @@ pub(crate) fn node(app: &App) -> NodeStatus {
         settings_source: Some(app.settings.origin.absolute().to_string()),
         settings_generated: app.settings.is_generated,
         settings_note: app.settings.hidden_file_note.clone(),
+        loopback_note: app.settings.loopback_note(),
         agents_dir: (app.settings.agents_dir.as_ref()).map(|dir| dir.display().to_string()),
         sessions: app.agents.hosted.session_status(),
         time: Some(unix_seconds()),

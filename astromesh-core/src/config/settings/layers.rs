@@ -292,6 +292,9 @@ pub(super) const MESH_ENABLED: &str = "ASTROMESH_MESH_ENABLED";
 /// Names the file with the key of the mesh.
 pub(super) const KEY_FILE: &str = "ASTROMESH_KEY_FILE";
 
+/// The image sets it, because nothing outside a container reaches its loopback. Unlike the other variables, it yields to the file.
+pub(super) const DEFAULT_HOST: &str = "ASTROMESH_DEFAULT_HOST";
+
 const SEEDS: &str = "ASTROMESH_SEEDS";
 
 /// The name of [`SEEDS`] in the documents of release 0.40.
@@ -332,7 +335,8 @@ const VARIABLES: [(&str, &str); 23] = [
 
 /// Variables that are read elsewhere: below, by the command line, by the image and by the recipes.
 const OTHER_VARIABLES: &str = "ASTROMESH_AUTO_CONFIG ASTROMESH_KEY ASTROMESH_TOKEN ASTROMESH_URL ASTROMESH_CA_CERT \
-    ASTROMESH_MEMORY_PASSWORD ASTROMESH_MEMORY_PASSWORD_FILE ASTROMESH_IMAGE ASTROMESH_CONTAINER ASTROMESH_PUBLISH ASTROMESH_ETC";
+    ASTROMESH_MEMORY_PASSWORD ASTROMESH_MEMORY_PASSWORD_FILE ASTROMESH_IMAGE ASTROMESH_CONTAINER ASTROMESH_PUBLISH ASTROMESH_ETC \
+    ASTROMESH_DEFAULT_HOST";
 
 /// Variables that libraries read themselves, with the quotes around their values.
 const OF_LIBRARIES: [&str; 7] = [
@@ -412,6 +416,9 @@ pub(super) fn read(
         "spec.mesh.node_name",
         hostname,
     );
+    if let Some(host) = environment.get(DEFAULT_HOST) {
+        file.set_default(DEFAULT_HOST, "spec.api.host", host.into());
+    }
 
     let first = if environment.is_automatic()? {
         0

@@ -27,11 +27,13 @@ async fn server() -> MockServer {
     MockServer::new(|_, _| text_response("yes")).await
 }
 
-/// The first node of a mesh, and one whose seed is silent.
+/// The first node of a mesh, and one whose other seed is silent.
 async fn lone_nodes(link: &Link, node: impl Fn() -> TestNode) -> [Daemon; 2] {
     link.pause(millis(3_600_000));
     let silent = format!("http://{}", link.relay_to(free_address()));
-    [node().start().await, node().seed_url(silent).start().await]
+    let own = free_address();
+    let with_seeds = node().port(own.port()).seed_url(silent).seed_url(own);
+    [node().start().await, with_seeds.start().await]
 }
 
 /// Returns the status of an answer, and whether it has waited.
