@@ -98,8 +98,9 @@ services:
     scale: 0
     # Compose then stops these workers first, so they hand their sessions over to the worker that has a volume.
     depends_on: [worker-main]
-    # These workers get new names with their containers, so a volume would only collect old files. A tmpfs counts in mem_limit.
-    tmpfs: ["/run/astromesh:uid=65532,gid=65532,size=512m"]
+    # These workers get new names with their containers, so a volume would only collect old files. Their data is in the file system
+    # of the container, which outlasts a restart and a reboot.
+    read_only: false
     # volumes: ["./agents:/etc/astromesh/agents:ro"]
 
   inference:

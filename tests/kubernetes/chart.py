@@ -6,6 +6,7 @@
 Needs helm, and kubernetes-validate with its PyYAML. tests/kubernetes/manifests.sh calls it.
 """
 
+import itertools
 import json
 import pathlib
 import re
@@ -20,11 +21,19 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 CHART = ROOT / "recipes/kubernetes/chart"
 DAEMON = pathlib.Path(sys.argv.pop(1)) / "astromeshd"
 VALIDATE = pathlib.Path(sys.executable).with_name("kubernetes-validate")
+# A pod has these, though it does not run the entrypoint.
+IMAGE_VARIABLES = re.findall(r"^ENV (ASTROMESH_\S+)", (ROOT / "recipes/container/Dockerfile").read_text(), re.MULTILINE)
 KEY = {"key": {"secretName": "maia-key"}}
 ALL_ROLES = {"roles": {role: {"replicas": 1} for role in ["full", "gateway", "worker", "inference"]}}
 
 
 def helm(*values, release="maia"):
+    """Makes the choices that the chart requires, unless the values do."""
+    key = {} if any("key" in each for each in values) else {"key": {"acceptPlain": True}}
+    return helm_with_only(key, {"storage": {"persistent": False}}, *values, release=release)
+
+
+def helm_with_only(*values, release="maia"):
     with tempfile.TemporaryDirectory() as folder:
         command = ["helm", "template", release, CHART, "--namespace", "prod", "--kube-version", "1.34.0"]
         for number, each in enumerate(values):
@@ -84,9 +93,10 @@ class Chart(unittest.TestCase):
                 # The chart mounts the agents only for the roles that run them.
                 for file, text in objects["ConfigMap/maia-agents"]["data"].items() if agents != "none" else []:
                     pathlib.Path(folder, "agents", file).write_text(text)
-                result = subprocess.run([ROOT / "tests/support/launch.sh", DAEMON, "--config", folder, "--check"], capture_output=True, text=True, check=False)
+                check = [ROOT / "tests/support/launch.sh", "env", *IMAGE_VARIABLES, DAEMON, "--config", folder, "--check"]
+                result = subprocess.run(check, capture_output=True, text=True, check=False)
                 self.assertEqual((result.returncode, result.stderr), (0, ""))
-                self.assertRegex(result.stdout, rf"with 3 seed\(s\); agents: [^;]*{agents}")
+                self.assertRegex(result.stdout, rf"on 0\.0\.0\.0:8000; .*with 3 seed\(s\); agents: [^;]*{agents}")
 
     def test_each_role_has_the_services_of_its_profile(self):
         objects = render(ALL_ROLES)
@@ -256,6 +266,28 @@ class Chart(unittest.TestCase):
                 result = helm(values)
                 self.assertNotEqual(result.returncode, 0)
                 self.assertIn(reason, result.stderr)
+
+    def test_the_key_and_the_storage_must_be_chosen(self):
+        keys = [({}, False), ({"key": {"acceptPlain": False}}, False), (KEY, True), ({"key": {"acceptPlain": True}}, True)]
+        storages = [
+            ({}, False),
+            ({"storage": {"size": "1Gi"}}, False),
+            ({"roles": {"gateway": {"replicas": 1, "storage": {"persistent": True}}}}, False),
+            ({"roles": {"full": {"storage": {"persistent": False}}}}, True),
+            ({"storage": {"persistent": False}}, True),
+            ({"storage": {"persistent": True}}, True),
+        ]
+        for (key, has_key), (storage, has_storage) in itertools.product(keys, storages):
+            with self.subTest(key=key, storage=storage):
+                result = helm_with_only(key, storage)
+                self.assertEqual(result.returncode == 0, has_key and has_storage, result.stderr)
+                self.assertEqual(("key.secretName" in result.stderr, "storage.persistent" in result.stderr), (not has_key, not has_storage))
+
+    def test_the_error_has_the_lines_for_a_new_release_and_for_a_running_one(self):
+        _, new, _, running, *_ = helm_with_only().stderr.split("\n\n")
+        for lines, kind, has_key in [(new, "StatefulSet", True), (running, "Deployment", False)]:
+            objects = helm_with_only(yaml.safe_load(lines)).stdout
+            self.assertEqual((f"\nkind: {kind}\n" in objects, "ASTROMESH_KEY_FILE" in objects), (True, has_key), lines)
 
     def test_the_chart_has_the_version_of_the_programs(self):
         version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]

@@ -30,10 +30,10 @@ eventually() {
     done
 }
 
-# from_manual TEXT: runs the block of commands in the manual that contains this text, in the namespace of the check.
+# from_manual TEXT [SED_SCRIPT]: runs the block of commands in the manual that contains this text, in the namespace of the check.
 from_manual() {
     local commands
-    commands=$(block sh "$1" | sed "s/namespace maia/namespace $namespace/g")
+    commands=$(block sh "$1" | sed -e "s/namespace maia/namespace $namespace/g" -e "${2:-}")
     bash -exo pipefail -c "$commands"
 }
 

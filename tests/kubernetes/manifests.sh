@@ -28,7 +28,7 @@ the_manifests_with_a_key_match_the_schema() {
 }
 
 the_chart_renders_its_values() {
-    helm lint --strict recipes/kubernetes/chart
+    helm lint --strict recipes/kubernetes/chart --set key.secretName=maia-key,storage.persistent=true
     target/kubernetes-validate/bin/python tests/kubernetes/chart.py "$binaries"
 }
 

@@ -1,4 +1,5 @@
-# The values of the chart, with their defaults. docs/guides/kubernetes.md has examples, and values.schema.json rejects unknown keys.
+# The values of the chart, with their defaults. You must set `key` and `storage.persistent`.
+# docs/guides/kubernetes.md has examples, and values.schema.json rejects unknown keys.
 
 # The objects are named after the release. If another chart of the release uses that name too, set one of these at the installation:
 # nameOverride is appended to the name of the release, and fullnameOverride replaces it.
@@ -43,9 +44,9 @@ meshName: ""
 hosts: []
 
 key:
-  # The name of a Secret with the key of the mesh in its entry mesh.key. Without one, every pod that reaches a node can join.
+  # The name of a Secret with the key of the mesh in its entry mesh.key. Required, unless acceptPlain is true.
   secretName: ""
-  # With true, nodes without a key are accepted too. Use it only while a running mesh gets its first key.
+  # With true, every pod that reaches a node can join. Set it to run without a key, or while a running mesh gets its first key.
   acceptPlain: false
 
 # Agents by their names, each with the `spec` of its agent file. Changes need no restart.
@@ -152,9 +153,9 @@ secrets: []
 
 # The folder of a node, with its batches and sessions.
 storage:
-  # With false, the folder is an emptyDir, and the workload is a Deployment. With true, each pod has a PersistentVolumeClaim, and the
-  # workload is a StatefulSet.
-  persistent: false
+  # Required. With true, each pod has a PersistentVolumeClaim, and the workload is a StatefulSet. With false, the folder is an emptyDir,
+  # and the workload is a Deployment. A later change replaces all pods.
+  # persistent: true
   # In Mi, Gi or Ti. Batches may take three quarters of it.
   size: 10Gi
   # The StorageClass of the claims. By default that of the cluster.

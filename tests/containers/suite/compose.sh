@@ -1,16 +1,22 @@
+# shellcheck shell=bash
 # Checks the recipes with Compose and with the schema of the Compose specification. Sourced by test.sh.
+
+declare -g image recipes compose_program # from test.sh and docker.sh
 
 compose_part() {
     local each
     configs=$(mktemp -d)
     for each in compose_accepts_every_recipe a_mesh_can_have_a_key names_and_ports_match_the_guide every_node_has_a_grace_period \
-        every_node_has_a_volume_or_a_size an_api_key_is_passed_with_its_url model_servers_stop_after_their_nodes; do
+        every_node_has_a_lasting_folder an_api_key_is_passed_with_its_url model_servers_stop_after_their_nodes; do
         run_test "compose $each" "$each"
     done
     rm -r "$configs"
     run_test 'compose a_batch_survives_new_containers' env ASTROMESH_IMAGE="$image" "$recipes/../tests/containers/recreate.sh"
     for each in mesh-3node mesh-gpu dev-full; do
-        run_test "compose down_keeps_the_sessions_of_added_workers ($each)" down_keeps_the_sessions_of_added_workers "$each"
+        run_test "compose restart_and_down_keep_the_sessions_of_added_workers ($each)" restart_and_down_keep_the_sessions_of_added_workers "$each"
+    done
+    for each in single-node mesh-3node mesh-gpu dev-full; do
+        run_test "compose only_a_published_port_admits_a_stranger ($each)" only_a_published_port_admits_a_stranger "$each"
     done
     if install_checker; then
         run_test 'compose every_recipe_matches_the_specification' every_recipe_matches_the_specification
@@ -79,6 +85,7 @@ names_and_ports_match_the_guide() {
             'image: astromesh:latest'
     done
     for each in single-node mesh-3node mesh-gpu dev-full; do
+        # shellcheck disable=SC2016 # Compose expands it
         expect "$(cat "$recipes/$each.yml")" 'ports: ["${ASTROMESH_PUBLISH:-127.0.0.1:8000}:8000"]'
         equal "$(grep ' ports:' "$recipes/$each.yml" | grep -v ':-127\.0\.0\.1:')" '' \
             "$each.yml: ports that other machines can reach"
@@ -94,11 +101,12 @@ every_node_has_a_grace_period() {
     done
 }
 
-# Files in a tmpfs count as memory, so a node without either would be killed by its batches.
-every_node_has_a_volume_or_a_size() {
-    local each folders
+# A tmpfs is empty after a restart, and Podman refuses the options that make it writable.
+every_node_has_a_lasting_folder() {
+    local each volumes writable
     for each in single-node mesh-3node mesh-gpu dev-full; do
-        folders=$(configured "$each" | grep -cE 'target: /run/astromesh$|:/run/astromesh:rw$|/run/astromesh:.*size=512m')
-        equal "$folders" "$(configured "$each" | grep -c 'image: astromesh:latest')" "$each.yml: nodes with a volume or a size"
+        volumes=$(configured "$each" | grep -cE 'target: /run/astromesh$|:/run/astromesh:rw$')
+        writable=$(grep -c '^    read_only: false' "$recipes/$each.yml" || true)
+        equal "$((volumes + writable))" "$(configured "$each" | grep -c 'image: astromesh:latest')" "$each.yml: nodes with a lasting folder"
     done
 }

@@ -158,7 +158,7 @@ an_update_of_the_gateways_fails_no_request() {
 }
 
 a_client_needs_a_token_with_a_key() {
-    expect_of_block ASTROMESH_KEY= '3 nodes: 3 alive' '"answer":"hello, key"'
+    expect_of_block 'ASTROMESH_KEY=%s' '3 nodes: 3 alive' '"answer":"hello, key"'
     # A pasted command keeps the key, and gives it to the new workers.
     expect_of_block 'up -d --scale worker=3' '6 nodes: 6 alive'
     equal "$(curl -s -o /dev/null -w '%{http_code}' "http://$published/v1/agents/echo/run" -d '{"query":"hello"}')" 401 \

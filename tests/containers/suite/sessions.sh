@@ -12,8 +12,8 @@ prompt_tokens() {
     done
 }
 
-down_keeps_the_sessions_of_added_workers() {
-    local first second
+restart_and_down_keep_the_sessions_of_added_workers() {
+    local first second third each containers
     folder=$(mktemp -d)
     mkdir -m 755 "$folder/agents"
     install -m 644 /dev/stdin "$folder/agents/talk.agent.yaml" \
@@ -25,12 +25,23 @@ down_keeps_the_sessions_of_added_workers() {
     compose up -d --no-deps --scale worker=3 gateway worker-main worker inference
     ctl "$project-gateway" mesh status --wait 6
     within 60 all_workers_answer
+    for each in $(added_workers); do
+        equal "$(docker inspect --format '{{.Config.User}} {{.HostConfig.CapDrop}}' "$each")" '65532:65532 [ALL]' 'user and dropped capabilities'
+    done
     first=$(prompt_tokens | sort -u)
+    # A reboot and `compose restart` stop all containers together. If Docker Engine 20.10 starts some while others still stop, it can
+    # miscount the endpoints of their network, which then cannot be removed.
+    mapfile -t containers < <(docker ps --quiet --filter "network=${project}_default")
+    docker stop --time 70 "${containers[@]}"
+    docker start "${containers[@]}"
+    within 60 all_workers_answer
+    second=$(prompt_tokens)
+    equal "$(grep -cvxF "$first" <<<"$second")" 40 'sessions with their first turn after restart'
     reserve_subnet_after compose down
     compose up -d --no-deps gateway worker-main inference
     within 60 ctl "$project-gateway" run talk hello
-    second=$(prompt_tokens)
-    equal "$(grep -cvxF "$first" <<<"$second")" 40 'sessions with their first turn'
+    third=$(prompt_tokens)
+    equal "$(grep -cvxF "$first"$'\n'"$second" <<<"$third")" 40 'sessions with both turns after down'
 }
 
 all_workers_answer() {
