@@ -11,6 +11,7 @@ pub(crate) mod reader;
 pub(crate) mod run_request;
 pub(crate) mod session_key;
 pub(crate) mod text;
+pub(crate) mod transcript;
 
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_models::Models;

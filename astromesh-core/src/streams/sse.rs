@@ -5,6 +5,7 @@
 use super::event_splitter::{Delimiter, EventSplitter};
 use hyper::body::Bytes;
 use serde::Serialize;
+use std::time::Duration;
 
 /// The default limit for one message. The state of a large mesh is much smaller.
 const MOST_BYTES: usize = 32 * 1_024 * 1_024;
@@ -31,6 +32,9 @@ pub struct Parser {
     lines: EventSplitter,
     id: Option<String>,
     data: Option<String>,
+    /// The `id` at the end of the last whole event.
+    last_event_id: Option<String>,
+    retry: Option<Duration>,
 }
 
 impl Default for Parser {
@@ -48,7 +52,29 @@ impl Parser {
             lines: EventSplitter::up_to(Delimiter::Newline, usize::MAX),
             id: None,
             data: None,
+            last_event_id: None,
+            retry: None,
         }
+    }
+
+    /// The value for `Last-Event-ID`, to continue the stream after its last whole event. That event may have no data.
+    pub fn last_event_id(&self) -> Option<&str> {
+        self.last_event_id.as_deref().filter(|id| !id.is_empty())
+    }
+
+    /// How long the server wants its client to wait before it reconnects, if it has said that.
+    pub fn retry(&self) -> Option<Duration> {
+        self.retry
+    }
+
+    /// Prepares for the next connection of the same stream: drops an event that is not whole.
+    pub fn reconnect(&mut self) {
+        *self = Self {
+            id: self.last_event_id.clone(),
+            last_event_id: self.last_event_id.take(),
+            retry: self.retry,
+            ..Self::up_to(self.most_bytes)
+        };
     }
 
     /// Adds received bytes, and returns the events that they complete.
@@ -79,6 +105,7 @@ impl Parser {
             line = line.strip_prefix('\u{feff}').unwrap_or(line);
         }
         if line.is_empty() {
+            self.last_event_id.clone_from(&self.id);
             let data = self.data.take()?;
             let id = self.id.clone();
             return Some(SseEvent { id, data });
@@ -95,6 +122,7 @@ impl Parser {
             },
             // A header cannot contain NUL.
             "id" if !value.contains('\0') => self.id = Some(value.to_owned()),
+            "retry" => self.retry = value.parse().map(Duration::from_millis).ok().or(self.retry),
             // Comments have an empty name. Other fields are not used.
             _ => {}
         }

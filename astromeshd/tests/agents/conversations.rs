@@ -388,7 +388,7 @@ async fn turns_of_both_sides_of_a_partition_are_in_one_order() {
             "  providers: [{{name: p, base_url: '{}', models: [m]}}]\n",
             model.url("/v1")
         );
-        let spec = spec(&name, "", "", QUICK, &seeds) + &providers;
+        let spec = spec(&name, "host: 0.0.0.0", "", QUICK, &seeds) + &providers;
         let url = format!("http://{}:8000", network.address(host));
         let folder = folder_with_agent("ana", "model: {primary: {provider: p, model: m}}");
         let command = network.on_host(host, &program());

@@ -2,8 +2,10 @@
 
 mod affinity;
 mod buttons;
+mod chats;
 mod cookies;
 mod health;
+mod polling;
 mod sessions;
 
 use super::protocol::{Reply, WITH_MODEL, server};

@@ -27,9 +27,6 @@ use std::sync::Arc;
 /// The field of a chat and of a run that prescribes the form of the answer.
 const RESPONSE_FORMAT: &str = "response_format";
 
-/// What is in the place of a picture for which a run has no room.
-const TOO_MANY: &str = "[a picture or file that is left out, because the conversation is too long]";
-
 #[derive(Deserialize)]
 struct ChatRequest {
     messages: Vec<Value>,
@@ -203,7 +200,7 @@ fn is_background_task(query: &str) -> bool {
 fn leave_out_oldest(conversation: &mut Value, mut excess: usize) {
     question::for_each_attachment(conversation, &mut |part| {
         if excess > 0 {
-            let note = value!({"type": "text", "text": TOO_MANY});
+            let note = value!({"type": "text", "text": question::TOO_MANY});
             let length = |part: &Value| part.to_string().len();
             excess = (excess + length(&note)).saturating_sub(length(part));
             *part = note;

@@ -4,7 +4,6 @@ use crate::run::Run;
 use crate::run::event_stream;
 use astromesh_core::api::{RunAnswer, Usage};
 use astromesh_core::http::response::Response;
-use serde_json::json as value;
 
 /// A streamed answer comes in at most so many parts.
 const MAX_PARTS: usize = 4;
@@ -28,7 +27,7 @@ pub(crate) async fn run(run: Run) -> Response {
     };
     event_stream::respond(run.body.request.stream, |events| async move {
         for part in split(&answer.answer) {
-            events.send(&value!({ "delta": part }));
+            events.send_text(&part);
         }
         Ok(answer)
     })

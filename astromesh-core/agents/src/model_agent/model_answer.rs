@@ -107,7 +107,7 @@ pub(crate) async fn read(response: Response, events: &EventSender) -> Result<Com
     };
     let completion = read_whole(Response::from_parts(head, body)).await?;
     if !completion.text.is_empty() {
-        events.send(&value!({ "delta": completion.text }));
+        events.send_text(&completion.text);
     }
     Ok(completion)
 }
@@ -257,7 +257,7 @@ async fn read_stream(
 ) -> Result<Completion, RunError> {
     let mut has_text = !beginning.is_empty();
     if has_text {
-        events.send(&value!({ "delta": beginning }));
+        events.send_text(&beginning);
     }
     let mut completion = Completion::default();
     let on_chunk = |chunk: &Value| {
@@ -266,7 +266,7 @@ async fn read_stream(
         let text = parse_text(delta.get("content")) + &parse_text(delta.get("refusal"));
         if !text.is_empty() {
             has_text = true;
-            events.send(&value!({ "delta": text }));
+            events.send_text(&text);
         }
     };
     let answer = WholeAnswer::read(

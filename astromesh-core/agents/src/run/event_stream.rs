@@ -3,6 +3,7 @@
 //! The response body drives the run. So the run goes no faster than the client reads, and ends when the client leaves.
 
 use crate::run::error::RunError;
+use crate::run::transcript::Transcript;
 use astromesh_core::api::RunAnswer;
 use astromesh_core::http::response::{Response, event_stream, json};
 use astromesh_core::streams::sse::to_event;
@@ -11,6 +12,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use serde::Serialize;
+use serde_json::json as value;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 /// The last event.
@@ -18,17 +20,36 @@ const DONE: Bytes = Bytes::from_static(b"data: [DONE]\n\n");
 
 /// Sends events to the client of a run. The default has no client and ignores them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct EventSender(Option<UnboundedSender<Result<Bytes, RunError>>>);
+pub(crate) struct EventSender {
+    client: Option<UnboundedSender<Result<Bytes, RunError>>>,
+    transcript: Option<Transcript>,
+}
 
 impl EventSender {
     /// Whether the client wants events.
     pub(crate) fn is_streaming(&self) -> bool {
-        self.0.is_some()
+        self.client.is_some()
+    }
+
+    /// Returns a transcript that gets the text which is sent from now on.
+    pub(crate) fn transcribe(&mut self) -> Transcript {
+        self.transcript.get_or_insert_default().clone()
+    }
+
+    /// Sends a part of the text.
+    pub(crate) fn send_text(&self, text: &str) {
+        if !self.is_streaming() {
+            return;
+        }
+        if let Some(transcript) = &self.transcript {
+            transcript.push(text);
+        }
+        self.send(&value!({ "delta": text }));
     }
 
     /// Sends one event.
     pub(crate) fn send(&self, event: &impl Serialize) {
-        if let Some(events) = &self.0 {
+        if let Some(events) = &self.client {
             drop(events.send(Ok(to_event(event))));
         }
     }
@@ -46,7 +67,10 @@ where
         });
     }
     let mut events = drive(|events| {
-        let run = run(EventSender(Some(events.clone())));
+        let run = run(EventSender {
+            client: Some(events.clone()),
+            transcript: None,
+        });
         async move {
             let answer = run.await.map(|answer| [to_event(&answer), DONE].concat());
             drop(events.send(answer.map(Bytes::from)));

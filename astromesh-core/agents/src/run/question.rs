@@ -163,6 +163,10 @@ pub(crate) fn is_text(part: &Value) -> bool {
     part["text"].is_string()
 }
 
+/// What is in the place of an attachment for which a run has no room.
+pub(crate) const TOO_MANY: &str =
+    "[a picture or file that is left out, because the conversation is too long]";
+
 /// Calls `visit` for each attachment in the JSON of messages, the oldest first.
 pub(crate) fn for_each_attachment(json: &mut Value, visit: &mut impl FnMut(&mut Value)) {
     let has_content = |json: &Value| {

@@ -63,6 +63,11 @@ impl ToolEndpoint {
         self.send(Method::POST, headers, json.into(), call).await
     }
 
+    /// Sends a `GET` in the same way.
+    pub(crate) async fn get(&self, headers: HeaderMap) -> Result<Response, String> {
+        self.send(Method::GET, headers, Bytes::new(), None).await
+    }
+
     /// Sends a `DELETE` in the same way.
     pub(crate) async fn delete(&self, headers: HeaderMap) -> Result<Response, String> {
         self.send(Method::DELETE, headers, Bytes::new(), None).await

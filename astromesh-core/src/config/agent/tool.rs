@@ -81,7 +81,7 @@ pub(super) struct ToolSection {
     /// there. By default each conversation has its own.
     shared_session: Option<bool>,
     /// How many sessions of conversations stay open at the MCP server while no run uses them, for
-    /// each node. By default up to 256 for recent runs with a `session_id` or `user`, otherwise 16.
+    /// each node. By default up to 256 for recent conversations, and 16 for single questions.
     /// Set a low number if each session is a browser.
     idle_sessions: Option<usize>,
     /// Time for one call. By default 30 s, which begin again with each report of progress by an MCP server.

@@ -13,14 +13,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// An MCP server with a cart for each session. It never answers for the item `hang`.
-struct Shop {
-    server: MockServer,
+pub(super) struct Shop {
+    pub(super) server: MockServer,
     carts: Arc<Mutex<BTreeMap<usize, String>>>,
 }
 
 impl Shop {
     /// `unknown` is its status for a session that it does not have.
-    async fn start(unknown: u16) -> Self {
+    pub(super) async fn start(unknown: u16) -> Self {
         Self::with_limit(unknown, usize::MAX, "").await
     }
 
@@ -76,7 +76,7 @@ impl Shop {
     }
 
     /// Waits until these carts are open, after the empty one of the session that lists the tools.
-    async fn expect(&self, carts: &[&str]) {
+    pub(super) async fn expect(&self, carts: &[&str]) {
         let has_them = || {
             self.carts
                 .lock()
@@ -127,7 +127,7 @@ async fn the_session_of_a_chat_belongs_to_its_client_and_its_user() {
         ("app", Some("eve"), "3", "3"),
         ("web", Some("eve"), "4", "14"),
         ("web", None, "5", "5"),
-        ("web", None, "6", "56"),
+        ("web", None, "6", "6"),
     ] {
         let token = keys
             .sign_token(client, [Scope::Run, Scope::Models])

@@ -6,6 +6,7 @@
 
 mod cookies;
 mod header_parameters;
+mod reply_stream;
 mod transport;
 
 use super::{LATEST, VERSION_HEADER, WITH_HANDSHAKE, header_value, program};

@@ -4,14 +4,13 @@ use super::super::{
     CAPABILITIES_KEY, LATEST, METHOD_HEADER, NAME_HEADER, VERSION_KEY, header_value, program,
 };
 use super::header_parameters::repeat_arguments;
+use super::reply_stream::{MAX_RESPONSE_BYTES, ReplyStream};
 use super::{McpError, McpServer, McpSession, McpTool, SESSION_HEADER};
 use crate::check_encoding;
 use crate::tools::call_context::ToolCallContext;
 use astromesh_core::http::read_bounded;
 use astromesh_core::http::response::{Response, is_event_stream};
 use astromesh_core::json_tree;
-use astromesh_core::streams::sse::Parser;
-use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, HeaderMap, HeaderValue};
 use serde_json::{Value, json as value};
@@ -21,9 +20,6 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-
-/// Much longer than what the model gets of a result, because only a whole response can be read.
-const MAX_RESPONSE_BYTES: usize = 8 * 1_024 * 1_024;
 
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -122,7 +118,10 @@ impl McpServer {
             session.cookies.store(&headers);
         }
         let progress = call.map(|call| &call.progress);
-        let reason = match self.read_reply(session, response, id, progress).await {
+        // A notification has no result to wait for, and the latest revision resumes no streams.
+        let may_poll = status.is_success() && !message["id"].is_null() && !session.is_latest();
+        let reply = self.read_reply(session, response, id, may_poll, progress);
+        let reason = match reply.await {
             Ok(reply) if !reply["error"].is_null() => match reply["error"]["message"].as_str() {
                 Some(message) => message.to_owned(),
                 None => reply["error"].to_string(),
@@ -179,23 +178,25 @@ impl McpServer {
         session: &McpSession,
         response: Response,
         id: u64,
+        may_poll: bool,
         progress: Option<&Notify>,
     ) -> Result<Value, String> {
         check_encoding(response.headers())?;
         let is_stream = is_event_stream(response.headers());
         let new_id = response.headers().get(SESSION_HEADER).cloned();
-        let mut body = response.into_body();
+        let body = response.into_body();
         if !is_stream {
             let body = read_bounded(body, MAX_RESPONSE_BYTES).await;
             let body = body.map_err(|error| error.to_string())?;
             return json_tree::parse_lossy(&body)
                 .map_err(|error| format!("sent an invalid response: {error}"));
         }
-        let mut events = Parser::up_to(MAX_RESPONSE_BYTES);
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| format!("the response broke off: {error}"))?;
-            let data = frame.into_data().unwrap_or_default();
-            for event in events.take(&data).map_err(|error| error.to_string())? {
+        let mut headers = self.headers(session);
+        // During `initialize`, only the response names the session.
+        headers.extend(new_id.map(|id| (SESSION_HEADER, id)));
+        let mut stream = ReplyStream::new(&self.endpoint, may_poll.then(|| headers.clone()), body);
+        loop {
+            for event in stream.next_events().await? {
                 // Other messages of the server may come first.
                 let message: Value = match json_tree::parse_lossy(event.data.as_bytes()) {
                     Err(error) if error.is_data() => {
@@ -208,21 +209,18 @@ impl McpServer {
                     Some("notifications/progress") if message["params"]["progressToken"] == id => {
                         progress.inspect(|progress| progress.notify_one());
                     }
-                    Some(method) if !message["id"].is_null() => {
-                        self.answer(session, new_id.as_ref(), &message["id"], method);
+                    // Only earlier revisions have requests of the server.
+                    Some(method) if !message["id"].is_null() && !session.is_latest() => {
+                        self.answer(headers.clone(), &message["id"], method);
                     }
                     _ => {}
                 }
             }
         }
-        Err("the stream ended without a response".to_owned())
     }
 
-    /// Answers a request of the server, which may wait for that before it goes on. Only earlier revisions have such requests.
-    fn answer(&self, session: &McpSession, new_id: Option<&HeaderValue>, id: &Value, method: &str) {
-        if session.is_latest() {
-            return;
-        }
+    /// Answers a request of the server, which may wait for that before it goes on.
+    fn answer(&self, headers: HeaderMap, id: &Value, method: &str) {
         let mut answer = value!({"jsonrpc": "2.0", "id": id});
         match method {
             "ping" => answer["result"] = value!({}),
@@ -230,11 +228,6 @@ impl McpServer {
                 let message = format!("agents do not support {method}");
                 answer["error"] = value!({"code": METHOD_NOT_FOUND, "message": message});
             }
-        }
-        let mut headers = self.headers(session);
-        // During `initialize`, only the response names the session.
-        if let Some(id) = new_id {
-            headers.insert(SESSION_HEADER, id.clone());
         }
         self.notify(headers, &answer);
     }
