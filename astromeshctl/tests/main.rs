@@ -9,6 +9,7 @@ mod exits;
 mod health;
 mod https;
 mod key;
+mod models;
 mod nodes;
 mod output;
 mod processes;

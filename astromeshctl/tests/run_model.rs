@@ -22,11 +22,14 @@ async fn a_model_is_asked_without_a_failed_run_and_with_a_token_for_models_alone
     let variables = environment("one", "full")
         .with("OPENAI_BASE_URL", &server.url("/v1"))
         .with("ASTROMESH_KEY", &keys.expose());
-    // A node that has not found its mesh still serves its own models.
+    // A seed that has not found its mesh still serves its own models.
+    let own = lab::free_address();
     let variables = variables
         .with("ASTROMESH_MESH_ENABLED", "true")
-        .with("ASTROMESH_SEEDS", &lab::free_address().to_string());
-    let node = start(settings_of(&variables)).await;
+        .with("ASTROMESH_SEEDS", &format!("{own},{}", lab::free_address()));
+    let mut settings = settings_of(&variables);
+    settings.api.port = own.port();
+    let node = start(settings).await;
     eventually("the model is listed", async || {
         let output = run_cli_with(
             &local_url(&node),
@@ -166,6 +169,9 @@ async fn all_views_say_how_to_name_a_model_server_until_the_mesh_has_one() {
     assert_eq!(hints().await, 3);
     let doctor = run_cli_at(&local_url(&node), "doctor").await;
     assert_eq!(doctor.code, 0, "{doctor:?}");
+    // That is right for a node that serves one machine, so it is no problem.
+    let note = "ok  network      other machines and containers cannot connect";
+    assert!(doctor.stdout.contains(note), "{doctor:?}");
     let server =
         MockServer::with_list(|_, _| reply_json(200, &json!({"data": [{"id": "m"}]}))).await;
     let variables = environment("gpu", "inference").with("OPENAI_BASE_URL", &server.url("/v1"));

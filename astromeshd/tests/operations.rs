@@ -15,6 +15,7 @@ mod page;
 #[cfg(unix)]
 mod process;
 mod readiness;
+mod refused_requests;
 mod released;
 mod released_folders;
 mod reload;

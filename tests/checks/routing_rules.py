@@ -31,7 +31,7 @@ RULES = [
     ("batches get 2", MODELS + "slots.rs", "number.min(BATCHES)", "number"),
     ("short requests do not wait", MODELS + "provider/capacity.rs", "is_short && !is_batch", "false"),
     ("llama.cpp takes any name", MODELS + "names.rs", "server.models.iter().any(takes_any)", "false"),
-    ("variants of names", MODELS + "names.rs", "listed().find(is_variant)", "None"),
+    ("variants of names", MODELS + "names.rs", "is_variant(name, known)", "false"),
     ("only the best name answers", MODELS + "routing/providers/dispatch.rs", "listed.map_or(worst, |name| name.min(worst))", "NameMatch::Unlisted"),
     ("429 pauses", MODELS + "health/verdict.rs", "pause(&longer, cause, lasts)", "None"),
     ("503 pauses", MODELS + "health/verdict.rs", "pause(&same, cause, lasts)", "None"),

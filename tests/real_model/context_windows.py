@@ -91,9 +91,8 @@ def main():
     # The nodes may be less than 2 s old. They publish a changed list only that often, and gossip then takes a round.
     time.sleep(5)
     long = ask_all("long chats", mini, 14)
-    # A model that leaves the memory before the time that a node has seen looks like a restart. An idle node asks every 20 s.
     for port in ollamas.values():
-        post(port, "/api/generate", {"keep_alive": "25s"})
+        post(port, "/api/generate", {"keep_alive": 0})
     wait_for_servers("both servers have unloaded the model", mini, lambda server: MODEL in server.get("unloaded", []))
     long += ask_all("long chats after the model has left the memory", mini, 14)
     command = [PROGRAMS / "astromeshctl", "--url", f"http://127.0.0.1:{mini}", "doctor"]

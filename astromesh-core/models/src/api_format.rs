@@ -56,12 +56,12 @@ impl ApiFormat {
         json(status, &self.body(status, field, None, message))
     }
 
-    /// There is no such model. The message has the `advice`, or else names the most similar model in `known`.
+    /// There is no such model. The message has each `advice`, and names the most similar model in `known`.
     pub fn model_not_found(
         self,
         model: &str,
         provider: Option<&str>,
-        advice: Option<&str>,
+        advice: &[String],
         known: &[&str],
     ) -> Response {
         let shown = excerpt(model);
@@ -71,6 +71,9 @@ impl ApiFormat {
             (_, Some(provider)) => format!("no provider {provider:?} has a model {shown:?}"),
             (_, None) => format!("no provider has a model {shown:?}"),
         };
+        for advice in advice {
+            message += &format!("; {advice}");
+        }
         // `qwen3` may stand for `qwen3:8b`.
         let tagged = known.iter().find(|name| {
             name.strip_prefix(model)
@@ -79,10 +82,9 @@ impl ApiFormat {
         let usual = known
             .iter()
             .map(|name| name.strip_suffix(":latest").unwrap_or(name));
-        message += &match (advice, tagged) {
-            (Some(advice), _) => format!("; {advice}"),
-            (None, Some(name)) => format!("; did you mean {name:?}?"),
-            (None, None) => did_you_mean(model, &usual.collect::<Vec<_>>()),
+        message += &match tagged {
+            Some(name) => format!("; did you mean {name:?}?"),
+            None => did_you_mean(model, &usual.collect::<Vec<_>>()),
         };
         let (status, code) = (StatusCode::NOT_FOUND, Some("model_not_found"));
         json(status, &self.body(status, None, code, &message))

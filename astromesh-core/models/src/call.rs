@@ -308,7 +308,7 @@ impl ListRequest {
             None => {
                 let known = list.data.iter().map(|model| model.id.as_str());
                 let known: Vec<_> = known.collect();
-                self.format.model_not_found(&id, None, None, &known)
+                self.format.model_not_found(&id, None, &[], &known)
             }
         }
     }

@@ -11,7 +11,7 @@ pub(crate) mod own_mesh;
 pub(crate) mod properties;
 
 use crate::ModelRequest;
-use crate::answer::stream_usage::{UnwantedUsage, asking_for_usage, without_option};
+use crate::answer::stream_usage::{OptionSupport, UnwantedUsage, asking_for_usage, without_option};
 use crate::endpoint::client::ProviderClient;
 use crate::endpoint::error_response::{error_message, retry_after};
 use crate::endpoint::header_allowlist::{request_headers, response_headers};
@@ -59,8 +59,8 @@ pub(crate) struct Endpoint {
     pub(crate) loop_mark: LoopMark,
     /// The key and the other secrets that the provider gets.
     secrets: SecretFilter,
-    /// Whether it knows the option for the tokens of streams. Empty until an answer says it.
-    knows_usage_option: OnceLock<bool>,
+    /// Which of its models know the option for the tokens of streams.
+    usage_option: OptionSupport,
     /// Whether the server has a private address, once its name has been resolved.
     pub(crate) is_private: OnceLock<bool>,
 }
@@ -76,7 +76,7 @@ impl Endpoint {
             uris: Vec::new(),
             destination: None,
             loop_mark: LoopMark::new(),
-            knows_usage_option: OnceLock::new(),
+            usage_option: OptionSupport::default(),
             is_private: OnceLock::new(),
         };
         for api in endpoint.settings.apis.iter().copied() {
@@ -145,26 +145,26 @@ impl Endpoint {
         let Some(asking) = asking_for_usage(request) else {
             return send(request).await;
         };
-        let knows_option = self.knows_usage_option.get();
-        if knows_option == Some(&false) {
+        let knows_option = self.usage_option.of(&request.model);
+        if knows_option == Some(false) {
             return send(&without_option(request)).await;
         }
         let mut sent = send(&asking.request).await;
         let status = sent.as_ref().map(|response| response.status().as_u16());
         if matches!(status, Ok(400 | 422)) && knows_option.is_none() {
-            // Either the request is wrong, or the server does not know the option.
+            // Either the request is wrong, or the model does not know the option.
             let sent = send(&without_option(request)).await;
             if let Ok(response) = &sent
                 && response.status().is_success()
             {
-                self.knows_usage_option.get_or_init(|| false);
+                self.usage_option.record(&request.model, false);
             }
             return sent;
         }
         if let Ok(response) = &mut sent
             && response.status().is_success()
         {
-            self.knows_usage_option.get_or_init(|| true);
+            self.usage_option.record(&request.model, true);
             if asking.is_unwanted {
                 response.extensions_mut().insert(UnwantedUsage);
             }

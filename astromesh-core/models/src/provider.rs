@@ -155,7 +155,6 @@ impl Provider {
                 true => REPLACING,
                 false => fit.warm_up,
             },
-            uses_tls: self.endpoint.uses_tls(),
             ..fit
         })
     }

@@ -115,7 +115,7 @@ const OTHER: Product = Product {
 };
 
 /// All programs that are known.
-pub static PRODUCTS: [Product; 8] = [
+pub static PRODUCTS: [Product; 9] = [
     // `envconfig/config.go`, `server/sched.go`, `server/routes.go` and `llm/llama_server.go` in ollama/ollama
     Product {
         name: "Ollama",
@@ -200,6 +200,14 @@ pub static PRODUCTS: [Product; 8] = [
         owners: &["exo"],
         port: Some(52_415),
         running_models: Some("/ollama/api/ps"),
+        ..OTHER
+    },
+    // `internal/server/api.go` in mostlygeek/llama-swap. Any kind of server may be behind it, and its `/props` loads the model that is
+    // named. Its port is that of LocalAI.
+    Product {
+        name: "llama-swap",
+        owners: &["llama-swap"],
+        memory: Memory::List,
         ..OTHER
     },
     Product {

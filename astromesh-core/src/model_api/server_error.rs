@@ -31,12 +31,15 @@ const ACCOUNT_WORDS: [&str; 13] = [
 /// What Anthropic and Google report with the status 400. Google's reasons for a rejected key vary, and end with one of two
 /// requests.
 const ACCOUNT_PHRASES: [&str; 5] = [
-    "credit balance is too low",
+    NO_CREDIT,
     "api usage limits",
     "pass a valid api key",
     "renew the api key",
     "user location is not supported",
 ];
+
+/// Anthropic's words for what others report with the status 402.
+const NO_CREDIT: &str = "credit balance is too low";
 
 /// How Azure begins its 403 for each request to a suspended resource. Later in a message, these words may be a quote of the prompt.
 const SUSPENSION: &str = "Your resource has been temporarily blocked";
@@ -269,6 +272,12 @@ impl ServerError {
             // LM Studio says this with the status 200.
             _ => self.text.starts_with("unexpected endpoint"),
         }
+    }
+
+    /// Whether the account has too little credit for the request.
+    pub fn lacks_credit(&self) -> bool {
+        let says_so = self.status == StatusCode::PAYMENT_REQUIRED || self.text.contains(NO_CREDIT);
+        says_so && self.subject() == ErrorSubject::Account
     }
 
     fn is_about_account(&self) -> bool {

@@ -59,11 +59,22 @@ pub fn status(request: &RequestRecord) -> String {
 
 /// The replica that has had the request last: `gpu-1/vllm`.
 pub fn place(request: &RequestRecord) -> Option<String> {
-    let last = request
-        .attempts
-        .iter()
-        .rfind(|attempt| !attempt.is_declined());
-    last.map(RequestAttempt::place)
+    last_attempt(request).map(RequestAttempt::place)
+}
+
+/// The last attempt that may have reached a model server or an agent. If none has, the last one that was not declined.
+pub fn last_attempt(request: &RequestRecord) -> Option<&RequestAttempt> {
+    use AttemptOutcome::{NotSent, Rejected, SlowConnection, Unavailable};
+    let may_have_reached_replica = |attempt: &&RequestAttempt| {
+        let has_run_nothing = matches!(
+            attempt.outcome,
+            Some(Rejected | Unavailable | NotSent | SlowConnection)
+        );
+        attempt.server.is_some() || !has_run_nothing
+    };
+    let attempts = request.attempts.iter();
+    let mut sent = attempts.filter(|attempt| !attempt.is_declined());
+    (sent.clone().rfind(may_have_reached_replica)).or_else(|| sent.next_back())
 }
 
 /// The steps of a request, in their order.
@@ -343,6 +354,30 @@ mod tests {
                 "not chosen 0: gpu-2: nothing cached, 2 in flight, cost 6.2 s against 900 ms",
             ]
         );
+    }
+
+    #[test]
+    fn the_place_is_the_last_replica_that_may_have_had_the_request() {
+        let first = json!({"node": "desk", "server": "llama", "outcome": "rejected"});
+        for (outcome, expected) in [
+            (Some("rejected"), "desk/llama"),
+            (Some("unavailable"), "desk/llama"),
+            (Some("not_sent"), "desk/llama"),
+            (Some("declined"), "desk/llama"),
+            (Some("timeout"), "shelf"),
+            (Some("broken"), "shelf"),
+            (None, "shelf"),
+        ] {
+            let last = json!({"node": "shelf", "outcome": outcome});
+            let place_of = |attempts| {
+                place(&serde_json::from_value(json!({ "attempts": attempts })).expect("a record"))
+            };
+            assert_eq!(place_of(json!([first, last])).as_deref(), Some(expected));
+            assert_eq!(
+                place_of(json!([last])).is_none(),
+                outcome == Some("declined")
+            );
+        }
     }
 
     #[test]

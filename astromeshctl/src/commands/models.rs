@@ -7,9 +7,11 @@ use crate::terminal::text::{ERROR, PLAIN, WARNING, list, problem_line, styled};
 use crate::terminal::{health, terminal_width};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
+use astromesh_client::client::DaemonClient;
+use astromesh_client::error::ClientError;
 use astromesh_core::api::{
-    MeshHealth, ModelServer, NodeServers, ReplicaHealth, ReplicaState, ServerList, ServerOfModel,
-    ServiceKind, single_copies, size,
+    MeshHealth, Model, ModelList, ModelServer, NodeServers, ReplicaHealth, ReplicaState,
+    ServerList, ServerOfModel, ServiceKind, single_copies, size,
 };
 use astromesh_core::report::mesh_summary;
 use astromesh_core::text::{excerpt, one_line};
@@ -17,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The columns that are left out on a narrow terminal, in this order.
 const SPARE: [&str; 6] = ["ABILITIES", "CONTEXT", "CACHED", "P50", "SIZE", "REQUESTS"];
+
+const NO_MODELS: &str = "No models";
 
 /// Lists all models, with their health, their sizes and the servers that have them.
 #[derive(Debug, ArgsInfo, FromArgs)]
@@ -26,14 +30,20 @@ const SPARE: [&str; 6] = ["ABILITIES", "CONTEXT", "CACHED", "P50", "SIZE", "REQU
     help_triggers("-h", "--help"),
     note = "`models list` does the same. The requests, the errors, the median latency (P50) and the share of cached prompt tokens are those of the last ten minutes.",
     note = "The command also names the models that only one machine has.",
-    note = "With --json, the command prints the response of `GET /v1/mesh/servers`. `GET /v1/mesh/health` has the health."
+    note = "With --json, the command prints the response of `GET /v1/mesh/servers`. `GET /v1/mesh/health` has the health.",
+    note = "With a token that has the scope `models` but not `read`, the command shows no servers and no health, and --json prints the response of `GET /v1/models`."
 )]
 pub(crate) struct Options {}
 
 /// Shows all models.
 pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     let daemon = &context.client(DEFAULT_TIMEOUT)?;
-    let body = daemon.servers().await?;
+    let body = match daemon.servers().await {
+        Err(refusal @ ClientError::Refused { status: 403, .. }) => {
+            return without_servers(daemon, context, refusal).await;
+        }
+        body => body?,
+    };
     let servers = body.parse()?;
     if context.json {
         return Ok(CommandOutput::done(body.text()?));
@@ -51,6 +61,50 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
     Ok(CommandOutput::done(parts.join("\n\n")))
 }
 
+/// Shows the models to a client that may use them, but has got this `refusal` for the servers.
+async fn without_servers(
+    daemon: &DaemonClient,
+    context: &Context,
+    refusal: ClientError,
+) -> CommandResult {
+    let body = daemon.models().await.map_err(|_| refusal)?;
+    let table = table_without_servers(&body.parse()?);
+    if context.json {
+        return Ok(CommandOutput::done(body.text()?));
+    }
+    let footer = format!(
+        "As {} sees it. A token with the scope read also shows the servers and their health.",
+        daemon.url()
+    );
+    let footer = styled(Style::new().dimmed(), &footer);
+    Ok(CommandOutput::done(format!("{table}\n\n{footer}")))
+}
+
+fn table_without_servers(list: &ModelList) -> String {
+    // `agents list` shows the agents.
+    let is_agent = |model: &Model| model.id.starts_with("agent/") && model.owned_by == "astromesh";
+    let models = list.data.iter().filter(|model| !is_agent(model));
+    let rows = models.map(|model| {
+        let mut description = Description::default();
+        description.add(model);
+        let mut cells = vec![one_line(&model.id)];
+        cells.extend(description.cells());
+        TableRow {
+            cells,
+            style: PLAIN,
+        }
+    });
+    let mut rows: Vec<TableRow> = rows.collect();
+    if rows.is_empty() {
+        return NO_MODELS.to_owned();
+    }
+    let mut columns = vec![Column::left("MODEL")];
+    columns.extend(Description::COLUMNS);
+    table::remove_unknown(&mut columns, &mut rows);
+    let width = terminal_width().unwrap_or(usize::MAX);
+    table::render_within(width, &columns, &rows, &SPARE)
+}
+
 /// What servers say of a model. If they differ, the most that one of them offers.
 #[derive(Default)]
 struct Description {
@@ -59,15 +113,37 @@ struct Description {
     abilities: BTreeSet<String>,
 }
 
+impl Description {
+    const COLUMNS: [Column; 3] = [
+        Column::right("SIZE"),
+        Column::right("CONTEXT"),
+        Column::left("ABILITIES"),
+    ];
+
+    /// Adds what one server says.
+    fn add(&mut self, model: &Model) {
+        self.bytes = self.bytes.max(model.size.filter(|bytes| *bytes > 0));
+        self.window = self.window.max(model.window());
+        self.abilities.extend(model.abilities().map(str::to_owned));
+    }
+
+    /// One text for each of [`Self::COLUMNS`].
+    fn cells(&self) -> [String; 3] {
+        let number = |number: Option<String>| number.unwrap_or_else(|| "-".to_owned());
+        let abilities: Vec<String> = self.abilities.iter().cloned().collect();
+        [
+            number(self.bytes.map(|bytes| size(bytes).to_string())),
+            number(self.window.map(|tokens| tokens.to_string())),
+            list(&abilities, ", "),
+        ]
+    }
+}
+
 fn descriptions(servers: &ServerList) -> BTreeMap<&str, Description> {
     let mut all: BTreeMap<&str, Description> = BTreeMap::new();
     let servers = servers.nodes.iter().flat_map(|node| &node.models);
     for model in servers.flat_map(|server| &server.models) {
-        let of_model = all.entry(&model.id).or_default();
-        of_model.bytes = of_model.bytes.max(model.size.filter(|bytes| *bytes > 0));
-        of_model.window = of_model.window.max(model.window());
-        let abilities = model.abilities().map(str::to_owned);
-        of_model.abilities.extend(abilities);
+        all.entry(&model.id).or_default().add(model);
     }
     all
 }
@@ -84,17 +160,12 @@ fn table(servers: &ServerList, health: &MeshHealth) -> String {
         *name == "echo" && service.is_none_or(|it| it.reason.is_none())
     });
     if models.is_empty() {
-        return "No models".to_owned();
+        return NO_MODELS.to_owned();
     }
-    let number = |number: Option<String>| number.unwrap_or_else(|| "-".to_owned());
     let mut columns = vec![Column::left("MODEL")];
     columns.extend(health::COLUMNS);
-    columns.extend([
-        Column::right("SIZE"),
-        Column::right("CONTEXT"),
-        Column::left("ABILITIES"),
-        Column::left("SERVERS"),
-    ]);
+    columns.extend(Description::COLUMNS);
+    columns.push(Column::left("SERVERS"));
     let unknown = Description::default();
     let rows = models.into_iter().map(|(model, service)| {
         let of_model = listed.get(model).map_or(&[][..], Vec::as_slice);
@@ -104,16 +175,10 @@ fn table(servers: &ServerList, health: &MeshHealth) -> String {
             }
             None => of_model.iter().map(ToString::to_string).collect(),
         };
-        let known = descriptions.get(model).unwrap_or(&unknown);
-        let abilities: Vec<String> = known.abilities.iter().cloned().collect();
         let mut cells = vec![one_line(model)];
         cells.extend(health::cells(service));
-        cells.extend([
-            number(known.bytes.map(|bytes| size(bytes).to_string())),
-            number(known.window.map(|tokens| tokens.to_string())),
-            list(&abilities, ", "),
-            list(&names, ", "),
-        ]);
+        cells.extend(descriptions.get(model).unwrap_or(&unknown).cells());
+        cells.push(list(&names, ", "));
         let style = service.map_or_else(|| style_of(of_model), |it| health::row_style(it.state));
         TableRow { cells, style }
     });

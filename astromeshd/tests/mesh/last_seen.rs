@@ -175,7 +175,8 @@ async fn no_other_model_answers_for_an_own_server_that_is_loading_at_the_start()
     *wanted.model.lock().unwrap() = None;
     let node = machine.restart(node).await;
     pass_timeouts().await;
-    assert_answer(&node, "wanted", "other").await;
+    let stored = fs::read_to_string(machine.file("last_seen.json")).unwrap();
+    assert!(!stored.contains("wanted"), "{stored}");
     assert_answer(&node, "newer", "503").await;
     machine.node = TestNode::new(machine.name).spec(&providers(&[&other]));
     assert_answer(&machine.restart(node).await, "newer", "other").await;
@@ -195,9 +196,14 @@ async fn no_other_model_answers_for_a_stopped_member_also_through_a_new_gateway(
     let node = attic.restart(node).await;
     let gateway = Machine::member("gateway", &[&attic], GATEWAY).start().await;
     wait_for_members(&[&node, &gateway]).await;
-    for node in [&node, &gateway] {
-        assert_answer(node, "wanted", "503").await;
-        assert_answer(node, "never-listed", "other").await;
+    // Until the gateway has the last list of `attic`, it passes on the 503 from there.
+    let status = post(&gateway, CHAT, r#"{"model": "wanted"}"#).await.status;
+    assert!(status == 503 || status == 404, "{status}");
+    pass_timeouts().await;
+    // The new gateway has never seen the name.
+    for (node, status) in [(&node, "503"), (&gateway, "404")] {
+        assert_answer(node, "wanted", status).await;
+        assert_answer(node, "never-listed", "404").await;
         let error = post(node, CHAT, r#"{"model": "wanted"}"#).await.body;
         let error = String::from_utf8(error).unwrap();
         assert!(error.contains("mesh forget desk on attic"), "{error}");
@@ -322,11 +328,14 @@ fn file_with_pods(count: u64, seen: u64) -> String {
 #[tokio::test(start_paused = true)]
 async fn after_a_day_an_agent_is_not_found_unless_another_model_would_answer() {
     const RUN: &str = "/v1/agents/coder/run";
-    let llama = Llama::start("other").await;
+    // The llama.cpp lacks the model of the pods, and so takes no unknown name. A server without a list does.
+    let (llama, without_list) = (Llama::start("other").await, Llama::start("other").await);
+    *without_list.model.lock().unwrap() = None;
     for (age, servers, expected) in [
         (23 * HOUR, &[][..], [503, 503, 503]),
         (25 * HOUR, &[], [404, 404, 503]),
-        (25 * HOUR, &[&llama], [404, 503, 503]),
+        (25 * HOUR, &[&llama], [404, 404, 503]),
+        (25 * HOUR, &[&without_list], [404, 503, 503]),
     ] {
         let machine = Machine::member("attic", &[], &providers(servers));
         // An odd time is not midnight, which stands for a whole day.

@@ -8,6 +8,7 @@ mod bad_requests;
 mod blocks;
 mod broken_servers;
 mod other_machines;
+mod restarts;
 pub(super) mod scene;
 
 use astromesh_core::random;

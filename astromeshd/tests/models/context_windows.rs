@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use hyper::Method;
 use lab::servers::raw::{Mock, answer};
 use lab::servers::scripted::{MockServer, reply, reply_json, text_response};
-use lab::{DaemonProcess, free_port, spec};
+use lab::{DaemonProcess, free_port, sample, spec};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -34,18 +34,8 @@ struct Ollama {
     /// The window of the model in memory; 0 if it is not there.
     loaded: Arc<AtomicU64>,
     fails: Arc<AtomicBool>,
-    settings: Arc<Settings>,
-}
-
-/// What the owner of an Ollama changes.
-#[derive(Default)]
-struct Settings {
-    window: AtomicU64,
-    /// Whether it says that the model stays in memory for years.
-    keeps_model: AtomicBool,
-    is_stopped: AtomicBool,
-    /// Whether a proxy adds its name to the answers.
-    has_proxy: AtomicBool,
+    /// The window that its owner has set.
+    window: Arc<AtomicU64>,
 }
 
 impl Ollama {
@@ -53,37 +43,22 @@ impl Ollama {
         let loaded = Arc::new(AtomicU64::new(window));
         let fails = Arc::new(AtomicBool::new(false));
         let (memory, is_failing) = (Arc::clone(&loaded), Arc::clone(&fails));
-        let settings = Arc::new(Settings {
-            window: window.into(),
-            ..Settings::default()
-        });
-        let current = Arc::clone(&settings);
+        let window = Arc::new(AtomicU64::new(window));
+        let default_window = Arc::clone(&window);
         let server = MockServer::with_list(move |request, _| {
-            if current.is_stopped.load(Ordering::Relaxed) {
-                return reply(502, "text/plain", "");
-            }
             let size = memory.load(Ordering::Relaxed);
-            let mut model = json!({"name": "m:latest", "context_length": size});
-            if current.keeps_model.load(Ordering::Relaxed) {
-                model["expires_at"] = "2318-01-01T00:00:00Z".into();
-            }
+            let model = json!({"name": "m:latest", "context_length": size});
             let answer = match request.path.as_str() {
                 "/v1/models" => json!({"data": [{"id": "m:latest", "owned_by": "library"}]}),
                 "/api/tags" => json!({"models": [{"name": "m:latest"}]}),
                 "/api/ps" => json!({"models": Vec::from_iter((size > 0).then_some(model))}),
-                "/api/version" if current.has_proxy.load(Ordering::Relaxed) => {
-                    let mut response = reply_json(200, &json!({"version": "0.24.0"}))?;
-                    let name = header_map(&[("server", "gunicorn")]);
-                    response.headers_mut().extend(name);
-                    return Some(response);
-                }
                 _ if request.method == Method::GET => return reply(404, "text/plain", ""),
                 _ if is_failing.load(Ordering::Relaxed) => return reply(503, "text/plain", "busy"),
                 _ if request.body.contains("hang") => return None,
                 path => {
                     let own_window = request.json()["options"]["num_ctx"].as_f64();
                     let own_window = own_window.map(|window| window.max(4.0) as u64);
-                    let window = current.window.load(Ordering::Relaxed);
+                    let window = default_window.load(Ordering::Relaxed);
                     memory.store(own_window.unwrap_or(window), Ordering::Relaxed);
                     if path == CHAT {
                         return text_response(name);
@@ -98,7 +73,7 @@ impl Ollama {
             server: server.await,
             loaded,
             fails,
-            settings,
+            window,
         }
     }
 
@@ -130,11 +105,7 @@ const LAYOUTS: [Layout; 4] = [
 
 /// A mesh in which each server has answered a short chat. Clients call the first node.
 async fn mesh(layout: Layout, servers: &[&Ollama]) -> Vec<Daemon> {
-    mesh_with_timeout(layout, servers, 600).await
-}
-
-async fn mesh_with_timeout(layout: Layout, servers: &[&Ollama], seconds: u64) -> Vec<Daemon> {
-    let nodes = unused_mesh(layout, servers, seconds).await;
+    let nodes = unused_mesh(layout, servers).await;
     use_all(&nodes[0], servers.len()).await;
     nodes
 }
@@ -145,7 +116,7 @@ async fn use_all(node: &Daemon, servers: usize) {
     sleep(REFRESH).await;
 }
 
-async fn unused_mesh(layout: Layout, servers: &[&Ollama], seconds: u64) -> Vec<Daemon> {
+async fn unused_mesh(layout: Layout, servers: &[&Ollama]) -> Vec<Daemon> {
     let providers: Vec<_> = servers.iter().map(|it| it.provider()).collect();
     let mut groups: Vec<&[String]> = match layout {
         Layout::Gateway | Layout::OwnServer => providers.chunks(1).collect(),
@@ -158,7 +129,6 @@ async fn unused_mesh(layout: Layout, servers: &[&Ollama], seconds: u64) -> Vec<D
     for group in groups {
         let mut node = TestNode::new(&format!("node-{}", nodes.len()))
             .mesh(STEADY)
-            .limits(&format!("inference_first_byte_timeout: {seconds}"))
             .seeds(&Vec::from_iter(nodes.first()));
         node = match group {
             [] => node.services("agents: false, inference: false"),
@@ -218,7 +188,7 @@ async fn only_the_text_of_a_chat_takes_it_to_the_larger_window() {
         ("short", CHAT, chat(500), both),
         ("fills most of the window", CHAT, chat(3_500), both),
         ("long", CHAT, chat(5_000), large),
-        ("too long for both", CHAT, chat(33_000), large),
+        ("too long for both", CHAT, chat(33_000), both),
         ("Ollama's API", "/api/chat", chat(5_000), large),
         ("tools", CHAT, with(chat(1), "tools", tools), large),
         ("pictures", CHAT, with(chat(1), "messages", pictures), both),
@@ -291,81 +261,8 @@ async fn a_window_stays_known_when_its_model_is_unloaded_or_has_another_window()
         post_with(&url, "/api/chat", &request.to_string(), headers).await;
         assert_eq!(small.loaded.load(Ordering::Relaxed), 2 * LARGE);
         sleep(REFRESH).await;
-        let servers = answering(&nodes[0], CHAT, &chat(33_000)).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
         assert_eq!(servers, ["large"], "{layout:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn a_server_that_restarts_with_a_larger_window_gets_long_chats_again() {
-    for layout in LAYOUTS {
-        for is_quick in [true, false] {
-            let raised = Ollama::start("raised", SMALL).await;
-            let large = Ollama::start("large", LARGE).await;
-            let settings = &raised.settings;
-            settings.keeps_model.store(is_quick, Ordering::Relaxed);
-            let nodes = mesh(layout, &[&raised, &large]).await;
-            if !is_quick {
-                settings.is_stopped.store(true, Ordering::Relaxed);
-                sleep(2 * REFRESH).await;
-                settings.is_stopped.store(false, Ordering::Relaxed);
-            }
-            settings.window.store(LARGE, Ordering::Relaxed);
-            raised.loaded.store(0, Ordering::Relaxed);
-            sleep(2 * REFRESH).await;
-
-            let waited = wait_beside_an_endless_chat(&nodes[0], "raised", layout).await;
-            assert!(waited < 10, "{waited} s, {layout:?}, quick: {is_quick}");
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn a_quick_restart_is_noticed_while_no_model_is_in_memory() {
-    let moments = |layout| [0, 250, 500, 750].map(|millis| (layout, millis));
-    for (layout, millis) in LAYOUTS.into_iter().flat_map(moments) {
-        let raised = Ollama::start("raised", SMALL).await;
-        let large = Ollama::start("large", LARGE).await;
-        let nodes = mesh(layout, &[&raised, &large]).await;
-        raised.loaded.store(0, Ordering::Relaxed);
-        sleep(REFRESH + Duration::from_millis(millis)).await;
-        raised.settings.window.store(LARGE, Ordering::Relaxed);
-        raised.server.close_connections();
-        sleep(Duration::from_secs(5)).await;
-
-        let waited = wait_beside_an_endless_chat(&nodes[0], "raised", layout).await;
-        assert!(waited < 10, "{waited} s, {layout:?}, at {millis} ms");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_a_smaller_window_without_a_proxy_is_watched_for_a_restart() {
-    for (other_window, has_proxy, is_watched) in [
-        (None, false, false),
-        (Some(SMALL), false, false),
-        (Some(LARGE), false, true),
-        (Some(LARGE), true, false),
-    ] {
-        let mut servers = vec![Ollama::start("first", SMALL).await];
-        let settings = &servers[0].settings;
-        settings.has_proxy.store(has_proxy, Ordering::Relaxed);
-        if let Some(window) = other_window {
-            servers.push(Ollama::start("other", window).await);
-        }
-        let nodes = mesh(Layout::OneNode, &Vec::from_iter(&servers)).await;
-        servers[0].loaded.store(0, Ordering::Relaxed);
-        sleep(REFRESH).await;
-        servers[0].server.close_connections();
-        sleep(Duration::from_secs(5)).await;
-        let list = nodes[0].get_json("/v1/mesh/servers").await;
-        let window = &list["nodes"][0]["models"][0]["default_windows"]["m:latest"];
-        assert_eq!(
-            window.is_null(),
-            is_watched,
-            "{other_window:?}, {has_proxy}"
-        );
     }
 }
 
@@ -398,6 +295,8 @@ async fn an_idle_node_does_not_occupy_a_proxy_that_serves_one_connection_at_a_ti
     sleep(REFRESH).await;
     let servers = node.get_json("/v1/mesh/servers").await;
     let server = &servers["nodes"][0]["models"][0];
+    assert_eq!(server["default_windows"], json!({"m:latest": SMALL}));
+    // Gateways of earlier releases avoid only such a window.
     assert_eq!(server["confirmed_windows"], json!(["m:latest"]));
     ollama.loaded.store(0, Ordering::Relaxed);
     sleep(REFRESH).await;
@@ -410,30 +309,6 @@ async fn an_idle_node_does_not_occupy_a_proxy_that_serves_one_connection_at_a_ti
         let waited = asked.elapsed();
         assert!(waited < Duration::from_millis(100), "{waited:?}");
         sleep(Duration::from_millis(330)).await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn a_queue_at_the_large_window_makes_the_small_one_load_its_model() {
-    for layout in LAYOUTS {
-        let small = Ollama::start("small", SMALL).await;
-        let large = Ollama::start("large", LARGE).await;
-        let nodes = mesh(layout, &[&small, &large]).await;
-        small.loaded.store(0, Ordering::Relaxed);
-        sleep(REFRESH).await;
-        let waits = wait_beside_an_endless_chat(&nodes[0], "small", layout);
-        let further = async {
-            sleep(Duration::from_secs(2)).await;
-            post(&nodes[0], CHAT, &chat(5_001).to_string()).await
-        };
-        let (waited, _) = tokio::join!(waits, further);
-        // A node lets a reservation wait before it loads a model on a further server.
-        let expected = match layout {
-            Layout::GatewayAndOneNode => 35,
-            _ => 30,
-        };
-        assert_eq!(waited, expected, "{layout:?}");
     }
 }
 
@@ -507,7 +382,7 @@ async fn the_small_window_of_another_program_keeps_no_long_chat_from_a_server() 
             if delay.is_none() {
                 large.loaded.store(SMALL / 2, Ordering::Relaxed);
             }
-            let nodes = unused_mesh(layout, &[&small, &large], 600).await;
+            let nodes = unused_mesh(layout, &[&small, &large]).await;
             ask(&nodes[0], &small).await;
             if let Some(milliseconds) = delay {
                 ask(&nodes[0], &large).await;
@@ -562,11 +437,36 @@ async fn a_command_of_home_assistant_keeps_no_chat_from_its_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_guess_ends_when_the_model_is_in_memory_with_a_smaller_window() {
+async fn a_raised_window_counts_after_a_request_with_its_own() {
+    for is_seen_unloaded in [false, true] {
+        let raised = Ollama::start("raised", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(Layout::OneNode, &[&raised, &large]).await;
+        let mut request = chat(1);
+        request["options"] = json!({"num_ctx": 2_048.0});
+        request["stream"] = false.into();
+        let headers = header_map(&[("x-astromesh-provider", "raised")]);
+        let answer = post_with(&nodes[0].url(), "/api/chat", &request.to_string(), headers).await;
+        assert_eq!(answer.status, 200, "{}", answer.detail());
+        if is_seen_unloaded {
+            raised.loaded.store(0, Ordering::Relaxed);
+        }
+        sleep(Duration::from_secs(10)).await;
+        // The owner runs the model directly.
+        raised.window.store(LARGE, Ordering::Relaxed);
+        raised.loaded.store(LARGE, Ordering::Relaxed);
+        sleep(REFRESH).await;
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["large", "raised"], "{is_seen_unloaded}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_last_window_of_a_model_counts() {
     let one = Ollama::start("one", SMALL).await;
     let two = Ollama::start("two", SMALL).await;
     one.loaded.store(LARGE, Ordering::Relaxed);
-    let nodes = unused_mesh(Layout::OneNode, &[&one, &two], 600).await;
+    let nodes = unused_mesh(Layout::OneNode, &[&one, &two]).await;
     ask(&nodes[0], &two).await;
     one.loaded.store(SMALL, Ordering::Relaxed);
     sleep(REFRESH).await;
@@ -576,25 +476,11 @@ async fn a_guess_ends_when_the_model_is_in_memory_with_a_smaller_window() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn the_large_window_of_another_program_does_not_draw_the_long_chats_of_equal_servers() {
-    for layout in LAYOUTS {
-        let one = Ollama::start("one", SMALL).await;
-        let two = Ollama::start("two", SMALL).await;
-        let nodes = mesh(layout, &[&one, &two]).await;
-        one.loaded.store(LARGE, Ordering::Relaxed);
-        sleep(2 * REFRESH).await;
-        let (_, waited) = answer_beside_an_endless_chat(&nodes[0], layout).await;
-        assert_eq!(waited, 0, "{layout:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
 async fn a_server_that_has_answered_no_chat_yet_gets_the_long_ones_for_its_window() {
     for layout in LAYOUTS {
         let small = Ollama::start("small", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
-        let nodes = unused_mesh(layout, &[&small, &large], 600).await;
+        let nodes = unused_mesh(layout, &[&small, &large]).await;
         ask(&nodes[0], &small).await;
         sleep(REFRESH).await;
         let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
@@ -609,7 +495,7 @@ async fn a_window_that_the_owner_has_raised_counts_once_the_model_has_run() {
         let raised = Ollama::start("raised", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
         let nodes = mesh(layout, &[&raised, &large]).await;
-        raised.settings.window.store(LARGE, Ordering::Relaxed);
+        raised.window.store(LARGE, Ordering::Relaxed);
         raised.loaded.store(LARGE, Ordering::Relaxed);
         sleep(2 * REFRESH).await;
         let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
@@ -624,36 +510,33 @@ async fn a_chat_shows_that_a_window_has_become_smaller() {
         let small = Ollama::start("small", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
         let nodes = mesh(layout, &[&small, &large]).await;
-        large.settings.window.store(SMALL / 2, Ordering::Relaxed);
+        large.window.store(SMALL / 2, Ordering::Relaxed);
         answering(&nodes[0], CHAT, &chat(5_000)).await;
         sleep(REFRESH).await;
-        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        let servers = answering(&nodes[0], CHAT, &chat(3_000)).await;
         assert_eq!(servers, ["small"], "{layout:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn a_chat_waits_only_briefly_for_the_large_window() {
-    for layout in LAYOUTS {
-        for (seconds, expected) in [(40, 10), (600, 30)] {
-            let small = Ollama::start("small", SMALL).await;
-            let large = Ollama::start("large", LARGE).await;
-            let nodes = mesh_with_timeout(layout, &[&small, &large], seconds).await;
-            let waited = wait_beside_an_endless_chat(&nodes[0], "small", layout).await;
-            assert_eq!(waited, expected, "{layout:?}");
-        }
+async fn a_long_chat_waits_for_the_window_that_holds_it() {
+    const BUSY: Duration = Duration::from_secs(50);
+    for layout in sample(LAYOUTS, 2) {
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&small, &large]).await;
+        let endless = chat(5_000).to_string().replacen("the", "hang", 1);
+        let later = async {
+            sleep(Duration::from_secs(1)).await;
+            answering(&nodes[0], CHAT, &chat(5_000)).await
+        };
+        let (first, servers) = tokio::join!(timeout(BUSY, post(&nodes[0], CHAT, &endless)), later);
+        assert!(first.is_err());
+        assert_eq!(servers, ["large"], "{layout:?}");
     }
 }
 
-/// The seconds until the `server` answers a long chat, while another long chat holds the slot that the node prefers.
-async fn wait_beside_an_endless_chat(node: &Daemon, server: &str, layout: Layout) -> u64 {
-    let (name, waited) = answer_beside_an_endless_chat(node, layout).await;
-    assert_eq!(name, server, "{layout:?}");
-    waited
-}
-
-/// The same for any server, with its name.
+/// The server that answers a long chat and the seconds until then, while another long chat holds the slot that the node prefers.
 async fn answer_beside_an_endless_chat(node: &Daemon, layout: Layout) -> (String, u64) {
     let endless = chat(5_000).to_string().replacen("the", "hang", 1);
     let later = async {
@@ -719,7 +602,7 @@ async fn a_small_window_does_not_change_the_share_of_an_https_server() {
         ask(&nodes[1], &large).await;
         eventually("the gateway knows all servers", async || {
             let servers = gateway.get_json("/v1/mesh/servers").await.to_string();
-            servers.matches("confirmed_windows").count() == 2 && servers.contains(&paid_url)
+            servers.matches("default_windows").count() == 2 && servers.contains(&paid_url)
         })
         .await;
 

@@ -1,5 +1,6 @@
 //! How often a request for a model runs, and how long a failing server is avoided.
 
+mod accounts;
 mod crashes;
 mod fallback;
 mod pauses;

@@ -10,9 +10,11 @@ use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::chat_completions::usage_event::without_usage;
 use astromesh_core::model_api::row::Tokens;
 use hyper::header::CONTENT_LENGTH;
+use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Marks a response whose last event the client did not ask for.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +22,32 @@ pub(crate) struct UnwantedUsage;
 
 const FIELD: &str = "stream_options";
 const OPTION: &str = "include_usage";
+
+/// A server may answer for any name that clients invent.
+const MAX_MODELS: usize = 4_096;
+
+/// Which models of a provider accept the option, by hashes of their names. Behind a gateway, each model may have another server.
+#[derive(Debug, Default)]
+pub(crate) struct OptionSupport(Mutex<BTreeMap<u64, bool>>);
+
+impl OptionSupport {
+    /// Whether `model` accepts the option. `None` until an answer says it.
+    pub(crate) fn of(&self, model: &str) -> Option<bool> {
+        self.0.lock().get(&xxh3_64(model.as_bytes())).copied()
+    }
+
+    /// Records whether `model` accepts the option, unless that is known.
+    pub(crate) fn record(&self, model: &str, is_accepted: bool) {
+        let mut models = self.0.lock();
+        if models.len() >= MAX_MODELS {
+            // To learn it again costs a model one rejected request at most.
+            models.clear();
+        }
+        models
+            .entry(xxh3_64(model.as_bytes()))
+            .or_insert(is_accepted);
+    }
+}
 
 /// A request with the option.
 pub(crate) struct AskingForUsage {
@@ -91,6 +119,16 @@ mod tests {
     use super::*;
     use hyper::HeaderMap;
     use memchr::memmem;
+
+    #[test]
+    fn invented_names_take_no_more_than_a_bounded_memory() {
+        let support = OptionSupport::default();
+        for number in 0..2 * MAX_MODELS {
+            support.record(&number.to_string(), false);
+            assert_eq!(support.of(&number.to_string()), Some(false));
+            assert!(support.0.lock().len() <= MAX_MODELS);
+        }
+    }
 
     #[test]
     fn only_the_option_changes_in_a_request() {

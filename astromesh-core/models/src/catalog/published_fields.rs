@@ -3,8 +3,8 @@
 
 use serde_json::{Map, Value};
 
-/// What clients read of a model in the lists of vLLM, SGLang, llama.cpp, LM Studio, OpenRouter and Ollama: its names, its window, and what
-/// it can do.
+/// What clients read of a model in the lists of vLLM, SGLang, llama.cpp, LM Studio, OpenRouter, LiteLLM, Anthropic and Ollama: its names, its
+/// window, and what it can do.
 const LISTED: &[Field] = &[
     Field::Name("parent"),
     Field::Names("aliases"),
@@ -14,6 +14,11 @@ const LISTED: &[Field] = &[
     Field::Number("max_model_len"),
     Field::Number("context_length"),
     Field::Number("max_context_length"),
+    Field::Number("max_input_tokens"),
+    Field::Number("max_output_tokens"),
+    Field::Number("max_tokens"),
+    Field::Names("supported_parameters"),
+    Field::Object("architecture", ARCHITECTURE),
     Field::Flags("meta", META),
     Field::Name("status"),
     Field::Object("status", STATUS),
@@ -32,7 +37,14 @@ const LOADED: &[Field] = &[
     Field::Object("details", DETAILS),
 ];
 
-/// The state of a model at llama.cpp in router mode.
+/// What a model takes and returns. Coding agents send no pictures to a model that does not name them here.
+const ARCHITECTURE: &[Field] = &[
+    Field::Name("modality"),
+    Field::Names("input_modalities"),
+    Field::Names("output_modalities"),
+];
+
+/// The state of a model at llama-swap, and at llama.cpp in router mode.
 const STATUS: &[Field] = &[
     Field::Name("value"),
     Field::Number("failed"),

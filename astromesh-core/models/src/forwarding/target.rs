@@ -98,6 +98,7 @@ impl ErrorResponses for ModelTarget<'_> {
     }
 
     fn unavailable(&self) -> Vec<String> {
-        self.models.unavailable_nodes(&self.wanted)
+        self.models
+            .unavailable(&self.wanted, self.worst_name, &self.providers())
     }
 }

@@ -86,7 +86,6 @@ impl Provider {
             paused: names.filter(is_paused).cloned().collect(),
             pauses: Some(self.published_pauses(now)),
             trouble,
-            url: Some(self.endpoint.settings.base_url.clone()),
             active_requests,
             parallel,
             slots_known: Some(is_known),

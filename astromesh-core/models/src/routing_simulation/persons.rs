@@ -57,7 +57,7 @@ impl Habit {
         match self {
             OtherChat => &["b"],
             TaggedChat => &["a:8b"],
-            VariantChat => &["a:nitro"],
+            VariantChat => &["v/a:nitro"],
             NewChat => &["n"],
             OpenWebUi => &["a", "b"],
             Light => &["s"],

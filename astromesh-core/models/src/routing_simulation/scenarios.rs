@@ -27,6 +27,7 @@ const TAGGED: &[&str] = &["a:8b", "b"];
 
 const LLAMA: Line = (LlamaCpp, A, Healthy);
 const PAID: Line = (Paid, ABS, Healthy);
+const ROUTER: Line = (Paid, &["a", "b", "v/a"], Healthy);
 const TWO: &[Line] = &[LLAMA; 2];
 const CHATS: &[Habit] = &[Chat; 8];
 const MIXED: &[Habit] = &[Codex, Codex, Chat, Chat];
@@ -81,8 +82,8 @@ const SCENES: &[Scene] = &[
     ("forbids", 1, &[(Vllm, AB, Forbids), LLAMA, PAID], &[Chat, Chat, Codex, OtherChat], 0.3),
     ("full", 1, &[LLAMA, (LlamaCpp, A, Full)], &[Chat, Chat, Chat, Codex, Codex], 0.4),
     ("tagged", 1, &[(Ollama(2), TAGGED, Later), LLAMA], &[TaggedChat, Chat], 8.3),
-    ("variant", 1, &[LLAMA, PAID], &[VariantChat, Chat], 0.1),
-    ("variant, Ollama", 1, &[(Ollama(2), AB, Healthy), PAID], &[VariantChat, Chat], 0.5),
+    ("variant", 1, &[LLAMA, ROUTER], &[VariantChat, Chat], 0.1),
+    ("variant, Ollama", 1, &[(Ollama(2), AB, Healthy), ROUTER], &[VariantChat, Chat], 0.5),
     ("pictures", 1, &[(Vllm, A, Context), PAID], &[Codex, Picture], 0.6),
     ("pictures, free", 1, &[LLAMA, (Vllm, A, Context)], &[Codex, Codex, Picture, Picture], 0.6),
     ("documents", 1, &[(Ollama(2), AE, Healthy)], &[Index, Search, Chat], 5.1),

@@ -2,7 +2,7 @@
 
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
-use astromesh_core::api::ModelList;
+use astromesh_core::api::{ModelList, Refusal};
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::Response;
@@ -10,6 +10,7 @@ use astromesh_core::model_api::ModelApi;
 use astromesh_core::text::excerpt;
 use astromesh_models::{ApiFormat, ListRequest, ModelCall, ModelsRequest, Sender};
 use astromesh_router::RequestOrigin;
+use astromesh_telemetry::requests::Recorder;
 use hyper::{Request, StatusCode};
 use std::sync::Arc;
 
@@ -103,6 +104,9 @@ async fn begin_in_background(app: &App, call: &ModelCall) -> HandlerResult {
 
 async fn chat_with_agent(app: &App, agent: String, call: Box<ModelCall>) -> HandlerResult {
     if !call.sender.may_run_agents {
+        if let Some(recorder) = call.head.extensions.get::<Recorder>() {
+            recorder.refuse(Refusal::MissingScope);
+        }
         let model = excerpt(&call.request.model);
         let message = format!("{model}: the token does not permit to run agents");
         let format = ApiFormat::of(call.request.api);

@@ -76,10 +76,7 @@ fn attempts(request: &RequestRecord) -> usize {
 fn fields(request: &RequestRecord) -> Map<String, Value> {
     let seconds = |millis: u32| f64::from(millis) / 1_000.0;
     let name_if = |kind| Some(&request.name).filter(|_| request.kind == Some(kind));
-    let last = request
-        .attempts
-        .iter()
-        .rfind(|attempt| !attempt.is_declined());
+    let last = request_steps::last_attempt(request);
     let fields = [
         ("url.path", json!(request.path)),
         ("http.response.status_code", json!(request.status)),

@@ -6,6 +6,7 @@ use astromesh_core::http::{Body, BoxError};
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use hyper::header::RETRY_AFTER;
 use lab::servers::known_errors::KnownError;
 use lab::servers::raw::{Mock, Step};
 use lab::servers::scripted::{
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 fn prompt(request: &ReceivedRequest) -> u64 {
     request.json()["messages"][0]["content"].as_u64().unwrap()
@@ -432,5 +433,32 @@ async fn log_probabilities_without_alternatives_are_streamed() {
         let model = MockServer::new(|_, _| text_response("yes")).await;
         let attempts = streamed_attempts(model, "/v1/chat/completions", body).await;
         assert_eq!(attempts, [true]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_waits_for_credit_and_for_the_end_of_a_rate_limit() {
+    const REFUSING: Duration = Duration::from_secs(45);
+    for status in [402, 429] {
+        let end = Instant::now() + REFUSING;
+        let model = MockServer::new(move |_, _| {
+            if Instant::now() >= end {
+                return text_response("yes");
+            }
+            let mut refusal = reply_json(status, &json!({"error": {"message": "not now"}}))?;
+            let wait = REFUSING.as_secs().into();
+            refusal.headers_mut().insert(RETRY_AFTER, wait);
+            Some(refusal)
+        });
+        let (mesh, home) = (Mesh::new(model.await), TempDir::new().unwrap());
+        let node = mesh.start("desk", &home, &[]).await;
+        let batch = mesh.hand_in("ana", &node, 1).await;
+        sleep(REFUSING).await;
+        let state = mesh.wait_until_completed("ana", &node, &batch).await;
+        assert_eq!(state["request_counts"]["completed"], 1, "{status}: {state}");
+        if status == 429 {
+            assert_eq!(mesh.model.requests().len(), 2);
+        }
+        node.kill().await;
     }
 }

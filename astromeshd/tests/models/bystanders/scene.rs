@@ -321,7 +321,7 @@ pub(super) async fn ask(node: &Daemon, text: &str, form: Form) -> String {
 }
 
 /// A question with this text that no other conversation has.
-pub(super) fn unique(text: &str) -> String {
+pub(crate) fn unique(text: &str) -> String {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
     format!("{}: {text}", COUNT.fetch_add(1, Ordering::Relaxed))
 }

@@ -149,13 +149,13 @@ async fn a_second_fallback_gets_none() {
 }
 
 #[tokio::test]
-async fn a_fallback_needs_no_list_if_no_server_has_one() {
+async fn a_paid_service_without_a_list_is_no_fallback_for_an_unknown_name() {
     let servers = Servers::start(answer(200, GOOD)).await;
     for server in [&servers.local, &servers.paid] {
         server.respond_to_list_with(vec![answer(404, "")]);
     }
     let node = servers.node("solo", [3, 1], "", &[]).await;
-    assert_eq!(servers.ask(&node).await, (200, 2, 1));
+    assert_eq!(servers.ask(&node).await, (502, 2, 0));
 }
 
 #[tokio::test]

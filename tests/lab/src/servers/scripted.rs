@@ -37,7 +37,6 @@ impl ReceivedRequest {
 pub struct MockServer {
     pub address: SocketAddr,
     requests: Arc<Mutex<Vec<ReceivedRequest>>>,
-    connections: Arc<Mutex<JoinSet<()>>>,
     _tasks: JoinSet<()>,
 }
 
@@ -82,17 +81,16 @@ impl MockServer {
         let address = listener.local_addr().unwrap();
         let requests = Arc::new(Mutex::new(Vec::new()));
         let (script, log) = (Arc::new(script), Arc::clone(&requests));
-        let connections = Arc::new(Mutex::new(JoinSet::new()));
-        let (mut tasks, open) = (JoinSet::new(), Arc::downgrade(&connections));
+        let mut tasks = JoinSet::new();
         tasks.spawn(async move {
+            let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let (script, log) = (Arc::clone(&script), Arc::clone(&log));
                 let service = service_fn(move |request| {
                     let (script, log) = (Arc::clone(&script), Arc::clone(&log));
                     async move { Ok::<_, Infallible>(answer(request, &script, &log).await) }
                 });
-                let Some(open) = open.upgrade() else { return };
-                open.lock().unwrap().spawn(async move {
+                connections.spawn(async move {
                     let io = TokioIo::new(stream);
                     drop(http1::Builder::new().serve_connection(io, service).await);
                 });
@@ -101,14 +99,8 @@ impl MockServer {
         Self {
             address,
             requests,
-            connections,
             _tasks: tasks,
         }
-    }
-
-    /// Closes all connections and accepts new ones, as after a quick restart.
-    pub fn close_connections(&self) {
-        self.connections.lock().unwrap().abort_all();
     }
 
     pub fn url(&self, path: &str) -> String {
