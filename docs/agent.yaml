@@ -82,6 +82,5 @@ spec:
       # each conversation has its own.
       shared_session: false
       # How many sessions of conversations stay open at the MCP server while no run uses them, for each node. By default
-      # up to 256 for recent runs with a `session_id` or `user`, otherwise 16. Set a low number if each session is a
-      # browser.
+      # up to 256 for recent conversations, and 16 for single questions. Set a low number if each session is a browser.
       idle_sessions: 16

@@ -11,8 +11,10 @@ metadata:
   name: custom
 spec:
   api:
-    # The address to listen on: one of this machine, or all.
-    host: 0.0.0.0
+    # The address to listen on: one of this machine, or 0.0.0.0 for all. By default all with a key, with `open` and in
+    # the image, and else 127.0.0.1. Without a key, every machine that reaches this address can use the node and join
+    # it.
+    host: 127.0.0.1
     # The port for clients and other nodes. [ASTROMESH_PORT]
     port: 8000
     # Threads that serve connections, 1 to 256. By default one for each processor, at most 4. The mesh has a thread of
