@@ -82,6 +82,11 @@ impl Lifecycle {
         self.stopped_millis.store(millis, Ordering::Relaxed);
     }
 
+    /// Whether the process is about to end.
+    pub fn is_stopping(&self) -> bool {
+        self.stopped_millis.load(Ordering::Relaxed) > 0
+    }
+
     /// Ends the wait of all requests for a slot, because the process ends before they would be answered.
     pub fn close_queues(&self) {
         self.are_queues_closed.send_replace(true);
@@ -95,7 +100,7 @@ impl Lifecycle {
 
     /// Whether connections should close after the present request, because the node is draining or about to end.
     pub fn closes_connections(&self) -> bool {
-        self.phase() == Phase::Draining || self.stopped_millis.load(Ordering::Relaxed) > 0
+        self.phase() == Phase::Draining || self.is_stopping()
     }
 
     /// Whether requests of other nodes are rejected, because the node would never be idle otherwise.

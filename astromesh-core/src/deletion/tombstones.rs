@@ -150,10 +150,27 @@ impl Tombstones {
         self.0.is_empty()
     }
 
+    /// Each tombstone by itself.
+    pub fn split(self) -> impl Iterator<Item = Self> {
+        self.0.into_iter().map(|tombstone| Self([tombstone].into()))
+    }
+
     /// The tombstones of clients, without those of sessions.
     pub fn of_clients(mut self) -> Self {
         self.0.retain(|id, _| id.is_client());
         self
+    }
+}
+
+impl FromIterator<Self> for Tombstones {
+    /// Unites lists. The same data keeps its greatest number.
+    fn from_iter<I: IntoIterator<Item = Self>>(lists: I) -> Self {
+        let mut all = Self::default();
+        for (data, number) in lists.into_iter().flat_map(|list| list.0) {
+            let greatest = all.0.entry(data).or_default();
+            *greatest = number.max(*greatest);
+        }
+        all
     }
 }
 
