@@ -12,6 +12,7 @@ mod long_questions;
 mod mcp;
 mod mcp_keep_alive;
 mod message_order;
+mod message_recovery;
 mod model_runs;
 mod offer;
 mod outcomes;

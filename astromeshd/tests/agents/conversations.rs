@@ -2,7 +2,7 @@
 
 use crate::program;
 use crate::support::{
-    CHAT, QUICK, Reports, TestNode, eventually, folder_with_agent, get, kill_and_wait,
+    CHAT, QUICK, Reports, STEADY, TestNode, eventually, folder_with_agent, get, kill_and_wait,
     node_that_ran, post_with, run_with_headers, wait_for_members,
 };
 use astromesh_agents::SESSION_PATH;
@@ -18,7 +18,7 @@ use hyper::header::HeaderValue;
 use lab::servers::scripted::{
     MockServer, ReceivedRequest, call_response, reply_json, stream_response, text_response,
 };
-use lab::{DaemonProcess, VirtualNetwork, free_port, spec};
+use lab::{DaemonProcess, Link, VirtualNetwork, free_port, spec};
 use maia::Url;
 use maia::key::{Key, Keys, Scope};
 use maia::wire::NODE_ID_HEADER;
@@ -26,6 +26,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// A gateway, and workers that host the agent `ana`.
@@ -313,23 +314,67 @@ async fn conversations_are_there_after_all_nodes_were_off() {
     let node = start(&home).await;
     assert_eq!(ask(&node, &session, "2").await, (session.clone(), 3, false));
 
-    // A power cut leaves what is on the disk at that time.
-    let (file, after_power_cut) = ("node-desk/sessions.jsonl", TempDir::new().unwrap());
+    // A kill leaves what the file has when the answer arrives.
+    let (file, after_kill) = ("node-desk/sessions.jsonl", TempDir::new().unwrap());
     let stored = || std::fs::read_to_string(home.path().join(file)).unwrap();
-    eventually("the second turn is stored", || {
-        stored().matches("yes").count() == 2
-    })
-    .await;
-    std::fs::create_dir(after_power_cut.path().join("node-desk")).unwrap();
-    std::fs::write(after_power_cut.path().join(file), stored()).unwrap();
+    std::fs::create_dir(after_kill.path().join("node-desk")).unwrap();
+    std::fs::write(after_kill.path().join(file), stored()).unwrap();
     node.kill().await;
-    let node = start(&after_power_cut).await;
+    let node = start(&after_kill).await;
     assert_eq!(ask(&node, &session, "3").await, (session.clone(), 5, false));
     node.kill().await;
 
     let node = start(&TempDir::new().unwrap()).await;
     assert_eq!(ask(&node, &session, "4").await, (session, 1, true));
     node.kill().await;
+}
+
+#[tokio::test]
+async fn a_stop_and_a_start_send_only_the_turns_that_the_other_node_lacks() {
+    const AGENT: &str = "model: {primary: {provider: p, model: m}}";
+    const TURN_BYTES: usize = 100_000;
+    let (model, home) = (
+        MockServer::new(|_, _| text_response("yes")).await,
+        TempDir::new().unwrap(),
+    );
+    let worker = |name| {
+        TestNode::new(name)
+            .mesh(STEADY)
+            .model_server(&model)
+            .agent("ana", AGENT)
+    };
+    let query = "x".repeat(TURN_BYTES);
+    let ask = async |node: &Daemon, session: &str| {
+        let answer = run_with_headers(node, "ana", session, &query, HeaderMap::new());
+        assert_eq!(answer.await.status, 200);
+    };
+    let (link, address) = (Link::new(Duration::ZERO, 10_000), lab::free_address());
+    let url = format!("http://{}", link.relay_to(address));
+    let stays = worker("stays")
+        .port(address.port())
+        .advertise(&url)
+        .start()
+        .await;
+    let leaves = worker("leaves").home(&home).seed(&stays).start().await;
+    wait_for_members(&[&stays, &leaves]).await;
+    for session in ["1", "2", "3", "4", "5"] {
+        ask(&leaves, session).await;
+    }
+    let has = async |sessions| stays.status().await.node.sessions.kept == sessions;
+    eventually("both have the sessions", async || has(5).await).await;
+
+    let before = link.uploaded_bytes();
+    leaves.stop().await;
+    let alone = TestNode::new("leaves")
+        .model_server(&model)
+        .agent("ana", AGENT);
+    let alone = alone.home(&home).start().await;
+    ask(&alone, "6").await;
+    alone.stop().await;
+    let back = worker("leaves").home(&home).seed(&stays).start().await;
+    eventually("the new session is copied", async || has(6).await).await;
+    back.stop().await;
+    assert_eq!((link.uploaded_bytes() - before) / TURN_BYTES, 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -77,7 +77,7 @@ pub(crate) struct LoggedAnswer {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct RunProgress {
     pub(crate) plan: Option<String>,
-    /// The message of the model with the plan. Nodes of release 0.1.2 log only its text.
+    /// The message of the model with the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) plan_message: Option<Map<String, Value>>,
     pub(crate) model_calls: u32,
@@ -91,8 +91,7 @@ pub(crate) struct RunProgress {
 pub(crate) struct ToolResult {
     pub(crate) text: String,
     pub(crate) step: Value,
-    /// Whether the call is known not to have acted. Nodes up to release 0.1.6 do not say it.
-    #[serde(default)]
+    /// Whether the call is known not to have acted.
     pub(crate) is_harmless: bool,
 }
 

@@ -31,7 +31,7 @@ impl Agents {
         }
     }
 
-    /// Returns how many calls the other nodes have. Those of release 0.1.2 do not say it.
+    /// Returns how many calls the other nodes have.
     async fn search_elsewhere(&self, wanted: &CallSearch) -> usize {
         let request = json_post(SESSION_PATH, wanted);
         let router = &self.router;

@@ -1,0 +1,58 @@
+//! A message of a channel whose answer goes to a callback.
+
+use astromesh_core::api::{DEPTH_HEADER, IDEMPOTENCY_KEY, REQUEST_ID_HEADER, RunRequest};
+use astromesh_core::deletion::tombstones::{DataId, Tombstones};
+use hyper::HeaderMap;
+use hyper::header::{HeaderName, HeaderValue};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The headers of the sender that affect a run. No credential is among them.
+const RUN_HEADERS: [HeaderName; 3] = [IDEMPOTENCY_KEY, REQUEST_ID_HEADER, DEPTH_HEADER];
+
+/// All that another process needs to answer the message. This is the format of its file.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Message {
+    pub(crate) channel: String,
+    pub(crate) agent: String,
+    /// The id that the callback gets.
+    pub(crate) id: String,
+    pub(crate) reply_to: Option<Value>,
+    pub(crate) run: RunRequest,
+    /// By this id, other nodes find the log of the run.
+    pub(crate) run_id: String,
+    /// See [`run_headers`].
+    pub(crate) headers: BTreeMap<String, String>,
+    /// In Unix seconds.
+    pub(crate) accepted_at: u64,
+    /// What deletes the message: the data of its channel, and its session.
+    pub(crate) data: Vec<DataId>,
+    /// The last tombstone that the node had when it accepted the message.
+    pub(crate) last_tombstone: u64,
+}
+
+impl Message {
+    pub(crate) fn is_deleted(&self, tombstones: &Tombstones) -> bool {
+        let mut data = self.data.iter();
+        data.any(|data| tombstones.deletes(data, self.accepted_at, Some(self.last_tombstone)))
+    }
+
+    /// The stored headers of the sender.
+    pub(crate) fn header_map(&self) -> HeaderMap {
+        let headers = RUN_HEADERS.into_iter().filter_map(|name| {
+            let value = HeaderValue::from_str(self.headers.get(name.as_str())?).ok()?;
+            Some((name, value))
+        });
+        headers.collect()
+    }
+}
+
+/// Those headers of a request that are stored with its message.
+pub(crate) fn run_headers(headers: &HeaderMap) -> BTreeMap<String, String> {
+    let headers = RUN_HEADERS.into_iter().filter_map(|name| {
+        let value = str::from_utf8(headers.get(&name)?.as_bytes()).ok()?;
+        Some((name.to_string(), value.to_owned()))
+    });
+    headers.collect()
+}
