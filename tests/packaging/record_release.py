@@ -9,6 +9,7 @@ It writes `folders/DATE` below the second argument. The node listens on all addr
 
 import argparse
 import contextlib
+import hmac
 import json
 import shutil
 import subprocess
@@ -31,6 +32,16 @@ spec:
   prompts: {system: Help.}
 """
 
+CHANNEL_SECRET = "the-secret-of-the-recorded-channel-chat"
+WITH_CHANNEL = """apiVersion: astromesh/v1
+kind: RuntimeConfig
+metadata: {name: one}
+spec:
+  providers: [{name: p, base_url: "MODEL/v1"}]
+  channels:
+    chat: {agent: helper, secret_env: SECRET, callback: {url: "MODEL/callback", allow: [127.0.0.1]}}
+"""
+
 # The model never answers these, so that their batch stays open.
 UNANSWERED = ["open 3", "open 4", "open 5"]
 
@@ -41,6 +52,9 @@ class Model(BaseHTTPRequestHandler):
 
     def do_POST(self):
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if self.path == "/callback":
+            self.reply({})
+            return
         if self.path == "/v1/responses":
             message = {"type": "message", "role": "assistant", "content": [{"type": "output_text", "text": "answer in the background"}]}
             self.reply({"id": "resp_1", "object": "response", "status": "completed", "output": [message]})
@@ -115,9 +129,7 @@ def forget_a_client(programs, variables):
     subprocess.check_call([*ctl, "forget", "--client", "guest"], **options)
 
 
-def record_node(programs, home, recording):
-    model = ThreadingHTTPServer(("127.0.0.1", 0), Model)
-    threading.Thread(target=model.serve_forever, daemon=True).start()
+def record_node(programs, model, home, recording):
     own = home / ".astromesh"
     (own / "agents").mkdir(parents=True)
     (own / "agents/helper.agent.yaml").write_text(AGENT)
@@ -138,6 +150,35 @@ def record_node(programs, home, recording):
     settings.write_text(settings.read_text().replace(str(home), "@HOME@"))
     (recording / "background.json").write_text(json.dumps(background))
     (recording / "token").write_bytes(token)
+
+
+def send_message(query):
+    body, now = json.dumps({"query": query, "session_id": "thread"}), str(int(time.time()))
+    signature = hmac.digest(CHANNEL_SECRET.encode(), f"{now}.{body}".encode(), "sha256").hex()
+    headers = {"X-Astromesh-Timestamp": now, "X-Astromesh-Signature": f"sha256={signature}"}
+    urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{NODE_PORT}/v1/channels/chat", body.encode(), headers), timeout=30).close()
+
+
+def record_killed_node(programs, model, home, folder):
+    """Leaves a session file with several lines of a session, an erased line and a later tombstone, and two unanswered messages."""
+    (home / "config/agents").mkdir(parents=True)
+    (home / "config/agents/helper.agent.yaml").write_text(AGENT)
+    (home / "config/runtime.yaml").write_text(WITH_CHANNEL.replace("MODEL", f"http://127.0.0.1:{model.server_port}"))
+    variables = {"HOME": str(home), "ASTROMESH_NODE_NAME": "one", "SECRET": CHANNEL_SECRET}
+    own = home / ".astromesh/node-one"
+    with running(programs / "astromeshd", "--config", "config", "--port", NODE_PORT, env=variables, cwd=home):
+        wait_for("the node has its model", lambda: node("/v1/models/m"))
+        for session, query in [("trip", "Lisbon"), ("deleted", "a secret"), ("trip", "in May")]:
+            node("/v1/agents/helper/run", {"query": query, "session_id": session})
+        deletion = urllib.request.Request(f"http://127.0.0.1:{NODE_PORT}/v1/agents/helper/sessions/deleted", method="DELETE")
+        urllib.request.urlopen(deletion, timeout=30).close()
+        send_message("answered")
+        wait_for("the message is answered", lambda: not any(own.glob("message-*")))
+        for query in UNANSWERED[:2]:
+            send_message(query)
+    (folder / "node-one").mkdir(parents=True)
+    for file in [own / "sessions.jsonl", *own.glob("message-*")]:
+        shutil.copy(file, folder / "node-one")
 
 
 def record_jobs(programs, folder):
@@ -164,7 +205,10 @@ def main():
         sys.exit(f"{target} exists: remove it to record it again")
     with tempfile.TemporaryDirectory() as scratch:
         recording = Path(scratch, "recording")
-        record_node(options.programs.resolve(), Path(scratch, "home"), recording)
+        model = ThreadingHTTPServer(("127.0.0.1", 0), Model)
+        threading.Thread(target=model.serve_forever, daemon=True).start()
+        record_node(options.programs.resolve(), model, Path(scratch, "home"), recording)
+        record_killed_node(options.programs.resolve(), model, Path(scratch, "killed"), recording / "killed")
         record_jobs(options.programs.resolve(), recording / "jobs")
         (recording / "time").write_text(f"{int(time.time())}\n")
         shutil.copytree(recording, target)

@@ -3,12 +3,14 @@
 //! | name | content |
 //! | --- | --- |
 //! | `node` | `.astromesh` after `--invite`: a key, a session, usage, a complete batch, an open batch and a background response |
+//! | `killed` | from format 8 on: the folder of a node that was killed with a journal of sessions, and with two unanswered messages |
 //! | `jobs` | the folders of two members of `examples/jobs.rs`, and in `ids` each job with its result |
 //! | `background.json`, `token` | what the clients of the node have got |
 //! | `time` | when all this was recorded, in Unix seconds |
 
-use crate::support::{Reports, get, post, post_with};
+use crate::support::{Reports, TestNode, get, post, post_with};
 use astromesh_core::config::settings::{Environment, Flags, Settings};
+use astromesh_core::deletion::tombstones::DataId;
 use astromeshd::Daemon;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName};
@@ -48,6 +50,10 @@ fn copy_as_of_now(recording: &Path, name: &str, to: &Path) {
     let yesterday = day(now - jiff::SignedDuration::from_hours(24));
     copy(&recording.join(name), to, &|text| {
         let text = add_to_field(&text, "ends", age_ms);
+        let text = add_to_field(&text, "accepted_at", age_ms / 1_000);
+        // The number of a tombstone has its time in the upper half.
+        let deleted = json!(DataId::of_session("helper", "deleted"));
+        let text = add_to_field(&text, deleted.as_str().unwrap(), (age_ms / 1_000) << 32);
         add_to_field(&text, "written_at", age_ms).replace(&day(then), &yesterday)
     });
 }
@@ -62,14 +68,15 @@ fn copy(from: &Path, to: &Path, change: &impl Fn(String) -> String) {
     }
 }
 
-/// Adds to the number in a JSON field of this name, if the text has one.
+/// Adds to the number in each JSON field of this name.
 fn add_to_field(text: &str, field: &str, amount: i64) -> String {
     let name = format!("\"{field}\":");
     let Some((before, rest)) = text.split_once(&name) else {
         return text.to_owned();
     };
     let (number, after) = rest.split_at(rest.find([',', '}']).unwrap());
-    let number = number.parse::<i64>().unwrap() + amount;
+    let number = number.parse::<i128>().unwrap() + i128::from(amount);
+    let after = add_to_field(after, field, amount);
     format!("{before}{name}{number}{after}")
 }
 
@@ -153,6 +160,57 @@ async fn the_folder_of_a_node_opens() {
         let answer = post_with(&node.url(), "/v1/chat/completions", chat, headers).await;
         assert_eq!(answer.status, 200, "{}", answer.detail());
         node.kill().await;
+    }
+}
+
+#[tokio::test]
+async fn the_journal_and_the_messages_of_a_killed_node_open() {
+    let mut recordings = recordings();
+    recordings.retain(|recording| recording.join("killed").exists());
+    assert!(!recordings.is_empty());
+    for recording in recordings {
+        let home = TempDir::new().unwrap();
+        copy_as_of_now(&recording, "killed", home.path());
+        let model = MockServer::new(|_, _| text_response("a new answer")).await;
+        let callback = MockServer::new(|_, _| text_response("")).await;
+        let callback_setting = format!("{{url: '{}', allow: [127.0.0.1]}}", callback.url("/"));
+        let node = TestNode::new("one")
+            .model_server(&model)
+            .agent("helper", "model: {primary: {provider: p, model: m}}")
+            .channels(&format!(
+                "chat: {{agent: helper, secret_env: SECRET, callback: {callback_setting}}}"
+            ))
+            .variable("SECRET", "the-secret-of-the-recorded-channel-chat")
+            .home(&home)
+            .start()
+            .await;
+        let last_questions = || {
+            let asked = model.requests().pop().unwrap().json();
+            let messages = asked["messages"].as_array().unwrap().iter();
+            let questions = messages.filter(|message| message["role"] == "user");
+            let text = |message: &Value| message["content"].as_str().unwrap().to_owned();
+            questions.map(text).collect::<Vec<_>>()
+        };
+        eventually("both messages are answered", || {
+            callback.requests().len() == 2
+        })
+        .await;
+        assert_eq!(last_questions(), ["answered", "open 3", "open 4"]);
+        for (session, questions) in [
+            ("trip", &["Lisbon", "in May", "and?"][..]),
+            ("deleted", &["and?"]),
+        ] {
+            let turn = json!({"query": "and?", "session_id": session}).to_string();
+            assert_eq!(
+                post(&node, "/v1/agents/helper/run", &turn).await.status,
+                200
+            );
+            assert_eq!(last_questions(), questions);
+        }
+        node.stop().await;
+        let stored = fs::read_to_string(home.path().join("node-one/sessions.jsonl")).unwrap();
+        assert!(stored.contains(r#""deleted":{"session "#), "{stored}");
+        assert!(!home.path().join("node-one/sessions.damaged").exists());
     }
 }
 
