@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Compiles the programs for Windows, and starts them under Wine: the tests of the command line, and a node that serves a model to a
-# gateway on Linux. Exits with 3 if this machine cannot do that.
+# Compiles the programs for Windows, and starts them under Wine: the tests of the command line, a node that serves a model to a
+# gateway on Linux, and a node that stores sessions. Exits with 3 if this machine cannot do that.
 #
 #   tests/packaging/windows.sh [FOLDER]     FOLDER has astromeshd.exe; by default it is compiled
 #
-# As root, it installs Wine and a compiler with apt-get.
+# As root, it installs Wine and a compiler with apt-get. Where rustup cannot add the target, WINDOWS_RUST names the `bin` folder of a Rust
+# that has the source of its standard library.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/support/runner.sh
@@ -24,7 +25,13 @@ export WINEPREFIX=$scratch/wine WINEDEBUG=-all XDG_RUNTIME_DIR=$scratch
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$gcc CC_x86_64_pc_windows_gnu=$gcc AR_x86_64_pc_windows_gnu=x86_64-w64-mingw32-ar
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
 
-rustup target add "$system" || exit 3
+windows_target=target windows_cargo=(cargo)
+if [ -n "${WINDOWS_RUST:-}" ]; then
+    windows_target=target/other-systems
+    windows_cargo=(env "PATH=$WINDOWS_RUST:$PATH" "CARGO_TARGET_DIR=$windows_target" RUSTC_BOOTSTRAP=1 cargo -Zbuild-std)
+else
+    rustup target add "$system" || exit 3
+fi
 if ! type wine "$gcc" >/dev/null 2>&1; then
     apt-get install -qq -y --no-install-recommends gcc-mingw-w64-x86-64-posix wine wine64 >/dev/null || exit 3
 fi
@@ -41,7 +48,7 @@ start_model() {
 }
 
 the_command_line_works() {
-    cargo test --locked --workspace --target "$system" --test astromeshctl -- arguments:: exits:: key:: output::
+    "${windows_cargo[@]}" test --locked --workspace --target "$system" --test astromeshctl -- arguments:: exits:: key:: output::
 }
 
 a_windows_node_serves_a_model_to_a_linux_gateway() {
@@ -74,18 +81,57 @@ a_windows_node_serves_a_model_to_a_linux_gateway() {
     grep -F 'Ctrl-C: finishing the requests in flight' "$scratch/windows.log"
 }
 
+# Windows may refuse to replace a file that is open, as the file of sessions is.
+a_windows_node_compacts_its_sessions_and_keeps_them_through_a_kill() {
+    local model port node folder=$scratch/sessions
+    model=$(free_port) port=$(free_port)
+    python3 tests/lab/model_server.py "$model" qwen3 >/dev/null &
+    children+=($!)
+    mkdir -p "$folder/agents" "$folder/state"
+    printf '%s\n' 'apiVersion: astromesh/v1' 'kind: RuntimeConfig' 'metadata: {name: desk}' 'spec:' "  api: {port: $port}" \
+        '  limits: {sessions: 4}' "  providers: [{name: home, base_url: 'http://127.0.0.1:$model/v1'}]" >"$folder/runtime.yaml"
+    printf '%s\n' 'apiVersion: astromesh/v1' 'kind: Agent' 'metadata: {name: helper}' 'spec: {model: {primary: {model: qwen3}}}' \
+        >"$folder/agents/helper.agent.yaml"
+    start() {
+        STATE_DIRECTORY="Z:$folder/state" ASTROMESH_NODE_NAME=desk wine "$programs/astromeshd.exe" --config "Z:$folder" 2>>"$folder/log" &
+        node=$!
+        children+=("$node")
+        within 60 curl -sSf "http://127.0.0.1:$port/v1/models/qwen3"
+    }
+    run() {
+        curl -sSf -H 'content-type: application/json' --data-binary @- "http://127.0.0.1:$port/v1/agents/helper/run"
+    }
+    is_compacted() {
+        (($(stat -c %s "$folder/state/node-desk/sessions.jsonl") < 1500000))
+    }
+    start
+    run <<<'{"query":"hi","session_id":"trip"}' >/dev/null
+    for _ in {1..30}; do
+        printf '{"query":"%0100000d"}' 0 | run >/dev/null
+    done
+    within 20 is_compacted
+    run <<<'{"query":"hi","session_id":"trip"}' >/dev/null
+    kill -KILL "$node"
+    wait "$node" || true
+    start
+    # The model counts the messages.
+    run <<<'{"query":"hi","session_id":"trip"}' | grep -E '"answer":"5\b'
+    ! grep -E 'cannot (store|read)' "$folder/log" || fail 'the node has trouble with its file'
+}
+
 answers() {
     curl -sSf -H 'content-type: application/json' -d '{"model":"qwen3","messages":[{"role":"user","content":"hi"}]}' \
         "http://127.0.0.1:$1/v1/chat/completions" | grep -F 'hello from home'
 }
 
 # With a test among the targets, the programs share their compiled dependencies with `cargo test`.
-build=(cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromeshctl)
-"${build[@]}"
-programs=${1:-target/$system/debug}
+build=(build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromeshctl)
+cargo "${build[@]}"
+programs=${1:-$windows_target/$system/debug}
 if [ $# -eq 0 ]; then
-    "${build[@]}" --target "$system"
+    "${windows_cargo[@]}" "${build[@]}" --target "$system"
     the_command_line_works
 fi
 a_windows_node_serves_a_model_to_a_linux_gateway
+a_windows_node_compacts_its_sessions_and_keeps_them_through_a_kill
 echo 'The programs work under Wine.'
