@@ -63,6 +63,6 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         MeshCommand::Events(options) => events::run(options, context).await,
         MeshCommand::Forget(options) => forget::run(options, context).await,
         MeshCommand::Remove(options) => remove::run(options, context).await,
-        MeshCommand::Invite(options) => invite::run(options, context).await,
+        MeshCommand::Invite(_) => invite::run(context).await,
     }
 }

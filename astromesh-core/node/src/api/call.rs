@@ -32,17 +32,25 @@ impl Call<'_> {
         self.request.headers()
     }
 
-    /// Reads the body of a call that changes this node. Only administrators may send it: callers with the key if the mesh has
-    /// one, otherwise programs on this machine.
+    /// Checks that an administrator sends the request: a caller with the key if the mesh has one, otherwise a program on this machine.
     ///
     /// # Errors
-    /// 403 for any other caller, and those of [`read`](Self::read).
-    pub(crate) async fn read_from_administrator<T: DeserializeOwned>(self) -> Result<T, Response> {
+    /// 403 for any other caller.
+    pub(crate) fn check_administrator(&self) -> Result<(), Response> {
         refuse_proxied(self.headers())?;
         if !self.app.is_administrator(self.client, self.headers()) {
             let detail = "only programs on the machine of this node may change it, or with the key of the mesh, if it has one: run astromeshctl there";
             return Err(error_response(StatusCode::FORBIDDEN, detail));
         }
+        Ok(())
+    }
+
+    /// Reads the body of a call that changes this node, which only administrators may send.
+    ///
+    /// # Errors
+    /// Those of [`check_administrator`](Self::check_administrator) and [`read`](Self::read).
+    pub(crate) async fn read_from_administrator<T: DeserializeOwned>(self) -> Result<T, Response> {
+        self.check_administrator()?;
         self.read().await
     }
 
