@@ -4,6 +4,8 @@ mod balancer;
 pub(crate) mod client;
 mod fair_queueing;
 mod faulty_replica;
+mod own_gateway;
+mod own_sender;
 mod replicas;
 mod scheduling;
 mod selection;

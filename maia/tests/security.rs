@@ -4,4 +4,6 @@ mod bounds;
 mod forged;
 mod forged_leaves;
 mod key;
+mod shared_port;
+mod stored_keys;
 mod vouched;

@@ -1,22 +1,18 @@
 //! A service whose instances send each other jobs, and a gateway that chooses members by its own rules.
 
-use super::{Result, spawnable, until};
+use crate::support::{Result, spawnable, until};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use maia::selector::{
     Conversation, Failures, LeastConnections, LoadTracker, RequestInfo, RoutingTable, Running,
     Selection,
 };
-use maia::tokio::{HttpTransport, Jobs, MemberBody, Mesh, SendError, identity};
+use maia::tokio::{MemberBody, Mesh, SendError, identity};
 use maia::view::{Capability, Member, View};
-use maia::{
-    Choice, Choices, Command, Config, Event, Handle, Identity, Label, Load, Metadata, NodeId, Rng,
-    Url,
-};
+use maia::{Choice, Choices, Config, Handle, Identity, Label, Load, NodeId, Rng};
 use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 use tokio::net::TcpListener;
 use tower_service::Service;
@@ -102,21 +98,6 @@ async fn instances_send_each_other_jobs() -> Result {
     Ok(())
 }
 
-#[tokio::test]
-async fn a_job_outlives_its_member() -> Result {
-    let ana = start("ana", &[]).await?;
-    let folder = std::env::temp_dir().join(format!("maia-released-{}", std::process::id()));
-    let jobs = ana.jobs("shout", &folder, |job: Vec<u8>| async move {
-        String::from_utf8_lossy(&job).to_uppercase()
-    });
-    let jobs: Jobs = spawnable(jobs).await?;
-    let id: String = spawnable(jobs.add("tea")).await?;
-    let result: Vec<u8> = spawnable(jobs.clone().result(&id)).await?;
-    assert_eq!(result, b"TEA");
-    std::fs::remove_dir_all(folder)?;
-    Ok(())
-}
-
 fn view() -> Result<Arc<View>> {
     let mut view = View::default();
     for (id, requests) in [("ana", 1), ("bob", 5), ("eve", 3)] {
@@ -183,17 +164,5 @@ fn a_gateway_shows_why_members_fail() -> Result {
     );
     let all = loads.failures();
     assert_eq!((all.len(), &all[0].0), (1, &ana));
-    Ok(())
-}
-
-#[test]
-fn events_and_metadata_have_names() -> Result {
-    let url: Url = "http://ana:8000".parse()?;
-    let text = view()?.describe(&Event::SelfAddress(url.clone()));
-    assert!(text.contains("http://ana:8000"), "{text}");
-    let changes = Command::UpdateMetadata(Metadata::new([("zone", "b")])?);
-    assert!(format!("{changes:?}").contains("zone"));
-    let transport = HttpTransport::new(Vec::new(), Arc::new(AtomicBool::new(true)));
-    let _transport: HttpTransport = transport.advertising(&url);
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! Programs that bring their own rules, their own member list, or their own event loop.
 
-use super::{Result, TIMEOUT, spawnable};
+use crate::support::{Result, TIMEOUT, spawnable};
 use maia::election::Sticky;
 use maia::failure_detector::{FastFail, FixedTimeouts, Observation, Timeouts};
 use maia::key::{Key, Keys};
 use maia::proto::{IncomingRequest, Input, Node, NodeBuilder, OutgoingResponse, Output};
 use maia::selector::LeastConnections;
-use maia::tokio::{JoinError, Lagged, Mesh, MeshBuilder, SendErrorKind, SystemClock, Views};
+use maia::tokio::{Lagged, Mesh, MeshBuilder, SystemClock, Views};
 use maia::view::{Member, View};
 use maia::{
     AdmitAll, Balancer, BuildError, Config, FailureDetector, Identity, Instant, Invalid,
@@ -86,13 +86,7 @@ async fn a_mesh_is_built_with_rules() -> Result {
         .merge_policy(|member: &Member| member.name().as_str() != "eve")
         .selector(LeastConnections);
     let mesh = spawnable(builder.join()).await?;
-    match spawnable(mesh.wait_until_joined(TIMEOUT)).await {
-        Ok(()) => {}
-        Err(JoinError::Rejected { seed, reason, .. }) => panic!("{seed}: {reason}"),
-        Err(JoinError::Unreachable { seeds, .. }) => panic!("{}", seeds[0].is_silent()),
-        Err(JoinError::Stopped) => panic!("it has stopped"),
-        Err(other) => return Err(other.into()),
-    }
+    spawnable(mesh.wait_until_joined(TIMEOUT)).await?;
     let mut views: Views = mesh.views();
     let view = spawnable(views.wait_for(|view| view.members.len() == 1)).await;
     assert!(view.is_some());
@@ -108,11 +102,6 @@ async fn a_mesh_is_built_with_rules() -> Result {
     }));
     drop(mesh.events().into_try_stream());
     drop(mesh.lead(async |_term: u64| ()));
-    let _ = [
-        SendErrorKind::Connect,
-        SendErrorKind::MemberEnded,
-        SendErrorKind::NoResponse,
-    ];
     mesh.leave().await;
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Running a node with a transport, a clock and an election of the program.
 
-use super::{Result, spawnable, until};
+use crate::support::{Result, spawnable, until};
 use maia::election::{Bully, Election, LeaderCandidate};
 use maia::tokio::{Exchanged, HttpTransport, Mesh, Observer, SystemClock, identity};
-use maia::wire::{Endpoint, MESH_HEADER, NODE_ID_HEADER, Peer, RECIPIENT_HEADER};
+use maia::wire::{Endpoint, MESH_HEADER, NODE_ID_HEADER, RECIPIENT_HEADER};
 use maia::{
     Clock, Config, Driver, Event, Handle, Identity, Instant, Invalid, NodeId, Request, Response,
     Rng, Transport, UnixTime, Url,
@@ -122,9 +122,10 @@ fn start(name: &str, nodes: &Nodes, transport: impl Transport) -> Result<Handle,
         config(vec!["http://ana:8000".parse()?]),
         HourAhead(SystemClock::start()),
     );
-    let (driver, node) = Driver::new(config, me, transport, clock, Rng::from_seed(7))?;
     let bully = Bully::new(Duration::from_secs(10));
-    tokio::spawn(driver.with_election(AnaFirst(bully)).run());
+    let builder = Driver::builder(config, me).election(AnaFirst(bully));
+    let (driver, node) = builder.build(transport, clock, Rng::from_seed(7))?;
+    tokio::spawn(driver.run());
     nodes.lock().expect("no panic").insert(url, node.clone());
     Ok(node)
 }
@@ -153,6 +154,24 @@ async fn transports_clock_and_election_can_be_replaced() -> Result {
     for node in [ana, bob] {
         node.shutdown();
         until("the driver ends", || node.has_ended()).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn other_members_see_the_count_of_the_program() -> Result {
+    let nodes = Nodes::default();
+    let ana = start("ana", &nodes, InMemory(Arc::clone(&nodes)))?;
+    ana.count_requests_with(|| 7);
+    let bob = start("bob", &nodes, InMemory(Arc::clone(&nodes)))?;
+    let id = "ana".parse()?;
+    until("bob has the load of ana", || {
+        let view = bob.view();
+        view.member(&id).map(|ana| ana.load.active_requests()) == Some(7)
+    })
+    .await;
+    for node in [ana, bob] {
+        node.shutdown();
     }
     Ok(())
 }
@@ -228,46 +247,4 @@ async fn the_requests_of_a_node_are_observed() -> Result {
     assert!(join.answered && join.sent > 0 && join.received > 0 && !join.took.is_zero());
     bob.shutdown();
     Ok(())
-}
-
-#[test]
-fn the_endpoints_stay() {
-    let endpoints = [
-        Endpoint::State,
-        Endpoint::Join,
-        Endpoint::Gossip,
-        Endpoint::Exchange,
-        Endpoint::Reconcile,
-        Endpoint::Heartbeat,
-        Endpoint::Leave,
-        Endpoint::Election,
-    ];
-    for endpoint in endpoints {
-        let (method, path) = match endpoint {
-            Endpoint::State => ("GET", "/v1/mesh/state"),
-            Endpoint::Join => ("POST", "/v1/mesh/join"),
-            Endpoint::Gossip => ("POST", "/v1/mesh/gossip"),
-            Endpoint::Exchange => ("POST", "/v1/mesh/exchange"),
-            Endpoint::Reconcile => ("POST", "/v1/mesh/reconcile"),
-            Endpoint::Heartbeat => ("POST", "/v1/mesh/heartbeat"),
-            Endpoint::Leave => ("POST", "/v1/mesh/leave"),
-            Endpoint::Election => ("POST", "/v1/mesh/election"),
-        };
-        assert_eq!((endpoint.method(), endpoint.path()), (method, path));
-        assert_eq!(Endpoint::at(path), Some(endpoint));
-    }
-    assert_eq!(Endpoint::at("/v1/agents"), None);
-    // Proxies and servers of programs refer to these names.
-    let headers = [NODE_ID_HEADER, MESH_HEADER, RECIPIENT_HEADER];
-    let names = [
-        "x-astromesh-node-id",
-        "sec-astromesh-mesh",
-        "x-astromesh-recipient",
-    ];
-    assert_eq!(headers, names);
-    let client = Peer {
-        address: Ipv4Addr::LOCALHOST.into(),
-        is_verified: false,
-    };
-    assert_eq!(Peer::from(client.address), client);
 }

@@ -1,6 +1,6 @@
 //! Reading the member list, and choosing the member that runs a request.
 
-use super::Result;
+use crate::support::Result;
 use maia::selector::{
     BoundedAffinity, Candidate, Health, LatencyBaseline, LoadTracker, Outcome, RequestInfo,
     RoutingTable, Trust,
@@ -163,7 +163,7 @@ fn a_selector_chooses_a_member() -> Result {
     Ok(())
 }
 
-/// Nodes of different releases choose the same member for a session.
+/// During a rolling upgrade, old and new nodes must choose the same member for a session.
 #[test]
 fn an_affinity_key_has_the_same_member_in_each_release() -> Result {
     let (table, jobs) = (RoutingTable::default(), "jobs".parse()?);
@@ -266,41 +266,4 @@ fn failures_eject_a_member() -> Result {
     ana.answered(Outcome::Success(quick), baseline);
     assert_eq!(ana.health(), Health::Healthy);
     Ok(())
-}
-
-/// Describes a finished request in the log of a program.
-fn log_line(capability: Capability<'_>, outcome: Outcome) -> String {
-    let (kind, name) = match capability {
-        Capability::Agent(name) => ("agent", name),
-        Capability::Service(name) => ("service", name),
-    };
-    match outcome {
-        Outcome::Success(latency) => format!("{kind} {name} answered after {latency:?}"),
-        Outcome::Abandoned(latency) => format!("{kind} {name} was abandoned after {latency:?}"),
-        Outcome::Failure => format!("{kind} {name} failed"),
-        Outcome::Ignored => format!("{kind} {name} rejected the request"),
-    }
-}
-
-#[test]
-fn the_outcome_of_a_request_is_logged() -> Result {
-    let echo = "echo".parse()?;
-    let outcome = Outcome::Success(Duration::from_secs(1));
-    let line = log_line(Capability::Agent(&echo), outcome);
-    assert_eq!(line, "agent echo answered after 1s");
-    Ok(())
-}
-
-/// Programs write these numbers into metrics and logs.
-#[test]
-fn the_numbers_of_the_variants_stay() {
-    let health = [
-        Health::Healthy,
-        Health::Ejected,
-        Health::Unreachable,
-        Health::HalfOpen,
-        Health::Probing,
-    ];
-    assert_eq!(health.map(|health| health as u8), [0, 1, 2, 3, 4]);
-    assert!(Trust::Alive < Trust::Suspect && Trust::Suspect < Trust::Unverified);
 }

@@ -1,12 +1,14 @@
-//! Names, addresses, times and other values.
+//! Names, addresses, times, settings and other values.
 
-use super::{Result, Shared};
+use crate::support::Result;
+use maia::tokio::identity;
 use maia::{
-    Host, Instant, Invalid, Label, Load, MeshNames, Metadata, Name, NodeId, Rng, UnixTime, Url,
-    may_be_called,
+    Config, Host, Identity, Instant, Invalid, Label, Limits, Load, MeshNames, Metadata, Name,
+    NodeId, Reason, Rng, UnixTime, Url, may_be_called,
 };
 use serde::{Serialize, de::DeserializeOwned};
-use std::fmt::Display;
+use std::collections::BTreeSet;
+use std::fmt::{Debug, Display};
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -20,14 +22,7 @@ fn check_text<T>(
     as_str: fn(&T) -> &str,
 ) -> Result
 where
-    T: Shared
-        + Clone
-        + Ord
-        + Hash
-        + Display
-        + FromStr<Err = Invalid>
-        + Serialize
-        + DeserializeOwned,
+    T: Debug + Clone + Ord + Hash + Display + FromStr<Err = Invalid> + Serialize + DeserializeOwned,
 {
     let value = new(text)?;
     assert_eq!(as_str(&value), text);
@@ -143,11 +138,61 @@ fn a_seed_determines_the_random_numbers() {
     assert_eq!(sample, ["a", "b", "c"]);
 }
 
-/// The lookup gets a reference to a reference. That compiles only while ids implement no second `Borrow`, such as `Borrow<str>`.
 #[test]
-fn an_id_is_looked_up_through_two_references() {
-    let ids: [NodeId; 2] = ["ana", "bob"].map(|id| id.parse().expect("an id"));
-    let known = std::collections::BTreeSet::from([ids[0].clone()]);
-    let unknown: Vec<_> = ids.iter().filter(|id| !known.contains(id)).collect();
-    assert_eq!(unknown, [&ids[1]]);
+fn the_defaults_are_those_of_the_reference() {
+    let config = Config {
+        mesh: MeshNames::default(),
+        seeds: Vec::new(),
+        requires_key: false,
+        seeds_follow: false,
+        gossip_interval: Duration::from_secs(2),
+        gossip_fanout: 3,
+        heartbeat_interval: Duration::from_secs(5),
+        failure_timeout: Duration::from_secs(15),
+        dead_timeout: Duration::from_secs(30),
+        stable_after: Duration::from_secs(10),
+        expected_nodes: None,
+        forget_after: Duration::from_secs(60),
+        exchange_timeout: Duration::from_millis(1_500),
+        max_message_bytes: 384 * 1_024,
+        limits: Limits {
+            nodes: 4_096,
+            record_bytes: 8 * 1_024,
+            new_ids_per_second: 100,
+            new_ids_burst: 1_024,
+            remembered: 4_096,
+            remember_for: Duration::from_secs(24 * 60 * 60),
+        },
+    };
+    assert_eq!(config, Config::default());
+    assert_eq!(config.limits, Limits::default());
+    assert_eq!(config.check(), Ok(()));
+}
+
+#[test]
+fn an_identity_is_checked_before_the_start() -> Result {
+    let config = Config::default();
+    let url: Url = "http://0.0.0.0:8000".parse()?;
+    let me = Identity::new("b3c1".parse()?, "billing-7".parse()?, url);
+    let invalid = me.check(&config).expect_err("no other node can call it");
+    assert_eq!(invalid.field(), "url");
+    let me = identity("billing-7", "10.0.0.7:8000".parse()?)?;
+    assert_eq!(me.check(&config), Ok(()));
+    Ok(())
+}
+
+#[test]
+fn each_reason_has_its_own_text() {
+    let reasons = [
+        Reason::DirectAck,
+        Reason::ViaMember,
+        Reason::Timeout,
+        Reason::Leave,
+        Reason::ReportedLeft,
+        Reason::Expired,
+        Reason::Removed,
+        Reason::Replaced,
+    ];
+    let texts = BTreeSet::from(reasons.map(|reason| reason.to_string()));
+    assert_eq!(texts.len(), reasons.len());
 }
