@@ -193,9 +193,9 @@ impl Sim {
         self.world.machines[machine].called = called.to_owned();
     }
 
-    /// Starts a node that elects as those of earlier releases do: it publishes nothing for the election, chooses the duration of its
+    /// Starts a node that elects as one does whose record is full: it publishes nothing for the election, chooses the duration of its
     /// votes itself, and votes only for the leader that its own rule names.
-    pub fn start_earlier_release(&mut self, name: &str, seeds: &[&str]) {
+    pub fn start_without_candidacy(&mut self, name: &str, seeds: &[&str]) {
         let machine = self.world.machine(name);
         self.world.set_seeds(machine, seeds);
         let mut node = self.world.fresh_node(machine, None);

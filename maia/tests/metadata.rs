@@ -170,7 +170,6 @@ fn invalid_metadata_is_relayed_but_not_shown() {
     }
 }
 
-/// Earlier releases discard the whole field `metadata` if one of its keys has a slash.
 #[test]
 fn keys_with_a_prefix_travel_in_a_field_of_their_own() {
     let mut mesh = Sim::new(1, &["ana"]);

@@ -82,8 +82,7 @@ impl Keys {
         self.sign(name, &scopes.into_iter().collect(), None)
     }
 
-    /// Makes a token that is valid until the whole second of `expires`. Only [`verify_token_at`](Self::verify_token_at) accepts it, so
-    /// releases before 0.1.6 reject it.
+    /// Makes a token that is valid until the whole second of `expires`. Only [`verify_token_at`](Self::verify_token_at) accepts it.
     ///
     /// ```
     /// use maia::key::{Key, Keys, Scope, TokenError};

@@ -71,7 +71,7 @@ impl NodeBuilder {
     ///
     /// The leader asks each member for its vote ten times in this duration; gossip and the timeouts of members stay as they are. Choose
     /// at least four times the longest round trip, and twice the longest pause of a healthy process: a leader that misses its lease
-    /// loses its task. Members may have different values. While a member is of a release without this setting, a failed leader is
+    /// loses its task. Members may have different values. While a member is a 0.40 node, a failed leader is
     /// replaced only after [`Config::dead_timeout`].
     pub fn lease_duration(mut self, duration: Duration) -> Self {
         self.lease_duration = Some(duration);

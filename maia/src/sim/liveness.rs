@@ -91,7 +91,7 @@ impl World {
             && nodes.iter().any(|node| node.may_lead())
     }
 
-    /// The node on this machine, if it runs without a fault and may vote. Beside an earlier release, no time is promised.
+    /// The node on this machine, if it runs without a fault and may vote. Beside a member without the field `election`, no time is promised.
     fn voter_at(&self, place: usize) -> Option<&Node> {
         let machine = &self.machines[place];
         // A process that was starved stays behind until it has worked off its queue.

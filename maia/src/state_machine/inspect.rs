@@ -48,7 +48,7 @@ impl Node {
         }
     }
 
-    /// Makes the record that of a release without the field `election`.
+    /// Removes the field `election` from the record.
     pub(crate) fn hide_candidacy(&mut self) {
         self.local.hide_candidacy();
     }

@@ -37,7 +37,7 @@ pub(crate) struct LocalMember {
     load: Load,
     /// The extension without `candidacy`.
     ext: Extension,
-    /// `None` only in a simulated node of an earlier release.
+    /// `None` only in a simulated node that hides it.
     candidacy: Option<Candidacy>,
     /// The size of the largest record that other nodes accept.
     record_bytes: usize,
@@ -319,7 +319,7 @@ impl LocalMember {
         is_change
     }
 
-    /// Publishes nothing for the election from now on, as a node of an earlier release.
+    /// Publishes nothing for the election from now on, as a node does whose record is full.
     #[cfg(feature = "sim")]
     pub(crate) fn hide_candidacy(&mut self) {
         self.candidacy = None;
@@ -420,7 +420,7 @@ impl LocalMember {
         self.ext.rounds = Some(self.schedule);
         let mut record = Record::clone(&self.record);
         record.ext = Some(Arc::new(self.ext.clone()));
-        // A record that has no room for the field goes without it. The node then takes part as one of an earlier release.
+        // A record that has no room for the field goes without it. All members then elect in `Mode::Mixed`.
         let has_room = record.size_bytes() + Candidacy::MAX_BYTES <= self.record_bytes;
         if let Some(candidacy) = self.candidacy.filter(|_| has_room) {
             record.ext = Some(Arc::new(Extension {

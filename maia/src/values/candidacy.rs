@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The field `election` of a record. Earlier releases relay it, but neither write nor read it.
+/// The field `election` of a record. A 0.40 node has none, and neither has a full record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "wire", derive(serde::Deserialize), serde(default))]
 pub struct Candidacy {
@@ -32,7 +32,7 @@ impl Candidacy {
         quorum(self.expected_nodes)
     }
 
-    /// Adds the field to `others`, a JSON object whose keys sort after it. The text is the one that releases write which only relay it.
+    /// Adds the field to `others`, a JSON object whose keys sort after it. All nodes must write the same bytes for a record.
     pub(crate) fn to_json(self, others: Option<&str>) -> String {
         let fields = [
             self.expected_nodes

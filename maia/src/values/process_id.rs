@@ -17,7 +17,7 @@ pub(crate) struct ProcessId {
 enum Mark {
     /// Two processes can advertise one host name, so a process that asks for votes publishes a random number.
     Number(u32),
-    /// For earlier releases, and for nodes that need no votes.
+    /// For records without the field `election`, and for nodes that need no votes.
     Address(Url),
 }
 

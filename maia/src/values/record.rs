@@ -119,7 +119,7 @@ pub struct Extension {
     /// The application metadata, as read from `more`.
     #[cfg_attr(feature = "wire", serde(skip))]
     pub metadata: Metadata,
-    /// What the node publishes for the election, as read from `more`. `None` for a node of an earlier release.
+    /// What the node publishes for the election, as read from `more`. `None` for a 0.40 node, and for a full record.
     #[cfg_attr(feature = "wire", serde(skip))]
     pub candidacy: Option<Candidacy>,
 }

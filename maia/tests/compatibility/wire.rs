@@ -284,27 +284,3 @@ fn the_cause_of_a_rejection_does_not_depend_on_its_wording() {
         );
     }
 }
-
-#[test]
-fn the_rejections_of_earlier_releases_have_a_cause() {
-    for (detail, cause) in [
-        (
-            "record: the merge policy of ana does not admit bob",
-            Some(RejectionCause::NotAdmitted),
-        ),
-        (
-            "url: nodes must not call http://127.0.0.1:8000",
-            Some(RejectionCause::ForbiddenAddress),
-        ),
-        ("name: found record: the merge policy of ana", None),
-    ] {
-        let body = json!({ "detail": detail }).to_string();
-        assert_eq!(
-            decode_reply(Endpoint::Join, 400, body.as_bytes()),
-            Err(RequestError::Rejected {
-                cause,
-                detail: detail.into()
-            })
-        );
-    }
-}

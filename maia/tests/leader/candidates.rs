@@ -77,12 +77,12 @@ fn the_lease_follows_the_task() {
     }
 }
 
-/// The earlier release does not know which members have the task, and may have it itself.
+/// That member does not know which members have the task, and may have it itself.
 #[test]
-fn beside_an_earlier_release_all_members_name_the_same_leader() {
+fn beside_a_member_without_candidacy_all_members_name_the_same_leader() {
     for mut mesh in both_kinds() {
         start_workers(&mut mesh);
-        mesh.start_earlier_release("old", &["ana"]);
+        mesh.start_without_candidacy("old", &["ana"]);
         mesh.run_for(secs(25));
         assert_eq!(leaders(&mesh), ["old"]);
         assert!(mesh.is_whole());

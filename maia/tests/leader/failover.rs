@@ -245,7 +245,7 @@ fn a_short_lease_adds_only_the_requests_of_the_leader() {
     assert!(short.abs_diff(default + 160 - 8) <= 2, "{short}, {default}");
 }
 
-/// Members restart with other leases, also as an earlier release, while links fail and return.
+/// Members restart with other leases, also without the field `election`, while links fail and return.
 /// Each input takes the node longer than the time between two polls, or two renewals of its votes.
 #[test]
 fn a_starved_node_does_not_pile_up_requests() {
@@ -282,7 +282,7 @@ fn unequal_leases_and_restarts_give_no_second_leader() {
             mesh.set_rules(leases[rng.below(leases.len())]);
             match rng.below(8) {
                 0 => mesh.restart(one),
-                1 if seed % 2 == 0 => mesh.start_earlier_release(one, &NAMES[..2]),
+                1 if seed % 2 == 0 => mesh.start_without_candidacy(one, &NAMES[..2]),
                 2 => mesh.isolate(target.as_deref().unwrap_or(one)),
                 3 => cut(&mut mesh, one, other),
                 4 => mesh.cut_one_way(one, other),
@@ -303,12 +303,12 @@ fn unequal_leases_and_restarts_give_no_second_leader() {
 }
 
 #[test]
-fn beside_an_earlier_release_the_leader_is_replaced_when_it_is_dead() {
+fn beside_a_member_without_candidacy_the_leader_is_replaced_when_it_is_dead() {
     for earlier in 0..3 {
         let mut mesh = expecting(1, 3, SHORT_LEASE);
         for (place, name) in NAMES[..3].iter().enumerate() {
             if place == earlier {
-                mesh.start_earlier_release(name, &NAMES[..2]);
+                mesh.start_without_candidacy(name, &NAMES[..2]);
             } else {
                 mesh.start(name, &NAMES[..2]);
             }
@@ -328,7 +328,7 @@ fn the_leader_keeps_its_term_while_the_others_are_upgraded() {
     let mut mesh = expecting(1, 3, SHORT_LEASE);
     mesh.start("n3", &NAMES[..2]);
     for name in &NAMES[..2] {
-        mesh.start_earlier_release(name, &NAMES[..2]);
+        mesh.start_without_candidacy(name, &NAMES[..2]);
     }
     mesh.run_for(secs(25));
     for name in &NAMES[..2] {

@@ -11,8 +11,8 @@ use std::time::Duration;
 /// How the members find their leader. All of them must do it in the same way, so it depends on what each one publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// A member is of an earlier release, which votes only for the leader that its own rule names. So this node applies the rule to
-    /// the same candidates and claims.
+    /// A member has no field `election`, because it is a 0.40 node or its record is full. It supports only the leader that its own rule
+    /// names, so this node applies the rule to the same candidates and claims.
     Mixed,
     /// The leader is the member that the rule names.
     ByRule,

@@ -33,7 +33,7 @@ impl Node {
         self.quorum_check.reported = (!problems.is_empty()).then(|| Arc::new(problems));
     }
 
-    /// Members of earlier releases do not publish their setting.
+    /// Members without the field `election` do not publish their setting.
     fn other_setting(&self) -> Option<QuorumProblem> {
         let expected = self.config.expected_nodes;
         self.alive_members().find_map(|member| {

@@ -338,7 +338,7 @@ where
             let limited = |body| DeadlineBody::new(Box::pin(body), Some(deadline));
             return Ok(response?.map(|body| Either::Right(Either::Right(limited(body)))));
         }
-        // Members of earlier releases send the requests of their program on the connections of the protocol.
+        // A caller may reuse a connection of the protocol for a request to the program.
         let response = if is_on_protocol_thread {
             run_on(&program, call)
                 .await

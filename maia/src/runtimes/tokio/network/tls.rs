@@ -198,7 +198,7 @@ impl Tls {
     }
 
     /// From now on, this node proves to nodes that call it with one of these keys that the key is revoked. They do not become members,
-    /// and learn it by [`Tls::found_revoked`]. Releases before 0.1.3 only learn that the key is not accepted.
+    /// and learn it by [`Tls::found_revoked`].
     pub fn set_revoked(&self, revoked: &[Key]) {
         self.change(|own| own.revoked = revoked.to_vec());
     }
