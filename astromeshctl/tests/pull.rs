@@ -46,7 +46,7 @@ fn a_failed_pull_says_why_whenever_it_fails() {
             3,
             "the same command goes on from there",
         ),
-        // A node of an earlier release.
+        // A server without this route.
         (
             404,
             r#"{"detail":"there is nothing at /api/pull"}"#.to_owned(),

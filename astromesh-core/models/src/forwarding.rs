@@ -86,7 +86,7 @@ impl ModelCall {
         };
         let (request, mut head) = (&target.request, self.head.clone());
         if head.uri.path() != request.api.path() {
-            // The rest of an answer may need another API, and nodes of earlier releases know only one path for each.
+            // The rest of an answer may need another API.
             head.uri = request
                 .path_and_query()
                 .parse()

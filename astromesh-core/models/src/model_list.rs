@@ -137,7 +137,7 @@ fn merge(servers: &[&ModelServer], is_complete: bool) -> ModelList {
     let models = servers.iter().flat_map(|server| &server.models);
     let mut list = ModelList::of(models.cloned().collect());
     for model in &mut list.data {
-        // Nodes of earlier releases publish more.
+        // Another node may list further fields, such as the command line of llama.cpp with its token.
         model.more = published_fields::of_listed(&model.more);
     }
     let prefixes = servers.iter().flat_map(|server| &server.prefixes);

@@ -37,7 +37,7 @@ pub struct DrainRequest {
     /// `drain`: whether its user gives it back, which does not end a drain that persists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
-    /// Whether the drain outlasts restarts of the node. Earlier releases reject this field.
+    /// Whether the drain outlasts restarts of the node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub persist: bool,
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MeshStatus {
-    /// The name of the mesh, or several with commas between. Empty if an older release responds.
+    /// The name of the mesh, or several with commas between.
     #[serde(default)]
     pub name: String,
     /// The id of the responding node.
@@ -51,7 +51,7 @@ pub struct MeshStatus {
     /// Nodes that left or died within the last day and are no members any more, the last one first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub departed: Vec<DepartedNode>,
-    /// The times that all nodes should have in common. Absent in older releases.
+    /// The times that all nodes should have in common.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times: Option<MeshTimes>,
     /// The answers of the last ten minutes that the responding node had another model server finish.
@@ -66,7 +66,7 @@ pub struct MeshStatus {
     /// The batches of the responding node that lack a copy or another machine.
     #[serde(default)]
     pub batch_replicas: BatchReplicas,
-    /// The health of the agents and models. Absent in older releases.
+    /// The health of the agents and models.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthSummary>,
 }
@@ -244,7 +244,7 @@ pub struct MemberStatus {
     /// Requests that it is running.
     pub active_requests: u32,
     /// How many requests the node is running. A node without agents and model servers counts the requests that it forwards or queues. Only the
-    /// response to `GET /v1/system/status?recent` has this field, and older releases lack it.
+    /// response to `GET /v1/system/status?recent` has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_flight_requests: Option<u32>,
     /// The same in the last ten minutes: the most in each ten seconds, the latest last. Only in the response to

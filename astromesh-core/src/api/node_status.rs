@@ -18,13 +18,13 @@ pub struct SystemStatus {
     pub mesh: Option<MeshStatus>,
     /// The static peers. Empty if there is a mesh.
     pub peers: Vec<PeerStatus>,
-    /// The model providers of this node. Older versions do not send them.
+    /// The model providers of this node.
     #[serde(default)]
     pub providers: Vec<ProviderStatus>,
     /// The lists of prompts that are not finished, on all nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub batches: Vec<BatchStatus>,
-    /// All problems and notes, as `mesh status` and the dashboard show them. Absent in older releases.
+    /// All problems and notes, as `mesh status` and the dashboard show them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<Problem>>,
 }
@@ -116,25 +116,25 @@ pub struct NodeStatus {
     /// The agent files that it does not use, because they have an error.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rejected_files: Vec<Withheld>,
-    /// The absolute path of its configuration file, or `built-in profile NAME`. Absent in older releases.
+    /// The absolute path of its configuration file, or `built-in profile NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_source: Option<String>,
-    /// Whether a container generates that file at each start, so that edits are lost. Absent if it does not, and in older releases.
+    /// Whether a container generates that file at each start, so that edits are lost. Absent if it does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub settings_generated: bool,
-    /// Says that this source hides the file that `--invite` or `--join` wrote. Absent if it does not, and in older releases.
+    /// Says that this source hides the file that `--invite` or `--join` wrote. Absent if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_note: Option<String>,
-    /// Says that it listens on loopback, and how to admit other machines. Absent if it listens on the network, and in older releases.
+    /// Says that it listens on loopback, and how to admit other machines. Absent if it listens on the network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loopback_note: Option<String>,
-    /// The folder of its agent files. Absent without the service `agents`, and in older releases.
+    /// The folder of its agent files. Absent without the service `agents`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agents_dir: Option<String>,
     /// The sessions whose history it keeps.
     #[serde(default)]
     pub sessions: SessionStatus,
-    /// Its clock, in unix seconds. Absent in older releases.
+    /// Its clock, in unix seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<f64>,
     /// Its warnings about the present settings, such as ignored ones.
@@ -152,7 +152,7 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// Says where the node has its settings and its agents. `None` for older releases.
+    /// Says where the node has its settings and its agents. `None` if it does not report that.
     pub fn describe_sources(&self) -> Option<String> {
         let source = self.settings_source.as_ref()?;
         Some(match &self.agents_dir {

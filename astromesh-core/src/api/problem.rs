@@ -20,7 +20,7 @@ pub struct Problem {
     /// The name of the agent or the model, if it is about one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// The name of the agent or the model server that a node cannot use, if the topic is `servers`. Absent in older releases.
+    /// The name of the agent or the model server that a node cannot use, if the topic is `servers`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
 }

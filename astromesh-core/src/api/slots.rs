@@ -52,10 +52,10 @@ pub struct WantedModel {
     pub continues: bool,
     /// Whether the request asks for the vectors of many texts, which have slots of their own.
     pub many_texts: bool,
-    /// The length of the prompt, rounded up, if the slot needs room in a shared context. Absent in older releases.
+    /// The length of the prompt, rounded up, if the slot needs room in a shared context.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prompt_bytes: Option<usize>,
-    /// Whether it needs that room also if the node only guesses that the context is shared. Absent in older releases.
+    /// Whether it needs that room also if the node only guesses that the context is shared.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub respects_guess: bool,
 }
@@ -101,28 +101,28 @@ pub struct PromptQuote {
     pub recent_bytes: usize,
     /// The requests in flight on the node, and the reservations that wait for the model.
     pub load: u32,
-    /// The uncached text of the requests that the server has got, and has not begun to answer. Absent in older releases.
+    /// The uncached text of the requests that the server has got, and has not begun to answer.
     #[serde(default)]
     pub backlog_bytes: usize,
     /// How much uncached text the server reads in a second with this model. Absent until the node has measured that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefill_bytes_per_second: Option<u64>,
-    /// Whether that is its speed. Otherwise the server is at least so fast. Absent in older releases.
+    /// Whether that is its speed. Otherwise the server is at least so fast.
     #[serde(default)]
     pub is_speed_exact: bool,
-    /// The part of `load` that runs on model servers without the model. Absent in older releases.
+    /// The part of `load` that runs on model servers without the model.
     #[serde(default)]
     pub other_load: u32,
-    /// Whether the speed was measured so long ago that it may have changed. Absent in older releases.
+    /// Whether the speed was measured so long ago that it may have changed.
     #[serde(default)]
     pub is_speed_old: bool,
-    /// The text of another conversation that the prompt would overwrite in its slot. Absent in older releases.
+    /// The text of another conversation that the prompt would overwrite in its slot.
     #[serde(default)]
     pub replaced_bytes: usize,
     /// For how many milliseconds that text has been unused.
     #[serde(default)]
     pub replaced_unused_ms: u64,
-    /// Whether the prompt would overfill the context that the slots of the server share. Absent in older releases.
+    /// Whether the prompt would overfill the context that the slots of the server share.
     #[serde(default)]
     pub overfills_context: bool,
 }

@@ -114,7 +114,7 @@ impl ClientName {
         self.0.strip_suffix(BATCH).map(Self::from)
     }
 
-    /// The name that the first node has written into these headers. Nodes of earlier releases write none, so their clients are one.
+    /// The name that the first node has written into these headers. Nodes of 0.40 write none, so their clients are one.
     pub fn of_request(headers: &HeaderMap) -> Self {
         let name = headers.get(NAME).and_then(|name| name.to_str().ok());
         match name {

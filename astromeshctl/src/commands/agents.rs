@@ -125,7 +125,7 @@ fn render(agents: AgentList, health: &MeshHealth, folders: &[String], url: &Daem
         ));
         warnings.extend(services.iter().filter_map(|service| health::line(service)));
     } else if !agents.is_empty() {
-        // The daemon has an earlier release, or the token may not read the health.
+        // The token may not read the health.
         let mut agents = agents;
         agents.sort_by_cached_key(|agent| (reach(agent), agent.name.clone()));
         parts.push(table_of(agents.iter().map(Row::of_agent).collect()));

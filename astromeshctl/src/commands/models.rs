@@ -150,7 +150,7 @@ fn descriptions(servers: &ServerList) -> BTreeMap<&str, Description> {
 
 fn table(servers: &ServerList, health: &MeshHealth) -> String {
     let (listed, descriptions) = (servers.by_model(), descriptions(servers));
-    // The worst come first, and the built-in model last. A daemon of an earlier release reports no health.
+    // The worst come first, and the built-in model last. The health is empty if its request has failed.
     let services = health.of_kind(ServiceKind::Model);
     let mut models: Vec<_> = services.map(|it| (it.name.as_str(), Some(it))).collect();
     if models.is_empty() {

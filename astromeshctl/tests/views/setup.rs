@@ -2,7 +2,6 @@
 
 use super::mesh::Mesh;
 use super::{FAILS, PASSES, assert_named, assert_well};
-use crate::stage::{FakeDaemon, mesh_off};
 use lab::servers::scripted::{MockServer, text_response};
 use serde_json::json;
 use std::fs;
@@ -127,18 +126,4 @@ async fn a_self_signed_provider_gets_a_hint() {
     let provider = format!("providers: [{{name: far, base_url: 'https://{server}/v1'}}]");
     let _spare = mesh.start_spare(&provider, |_| {}).await;
     assert_named(&mesh, &["far", "self-signed", "SSL_CERT_FILE"], FAILS).await;
-}
-
-#[test]
-fn the_setup_of_an_earlier_daemon_is_named_too() {
-    for problems in [None, Some(Vec::new())] {
-        let mut status = mesh_off();
-        status.problems = problems;
-        status.node.warnings.push("few files".to_owned());
-        status.node.certificate_ends = Some(0);
-        let output = FakeDaemon::with_status(&status).run_cli("status").stdout;
-        for line in [": few files", "HTTPS ended at 1970-01-01"] {
-            assert_eq!(output.matches(line).count(), 1, "{output}");
-        }
-    }
 }

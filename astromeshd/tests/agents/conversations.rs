@@ -260,7 +260,7 @@ async fn turns_that_two_nodes_run_at_once_are_in_one_order_everywhere() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_without_copies_are_passed_over() {
-    // Nodes of earlier releases answer 404, too.
+    // Members without this route answer 404, too.
     const NONE: &str = "session_copies: 0";
     let mut mesh = Mesh::start(&[NONE, NONE, "", "", NONE]).await;
     mesh.ask_at(2, "s", "1").await;

@@ -329,7 +329,7 @@ async fn usage_outlives_a_restart_and_says_what_is_missing() {
             let gaps: Vec<_> = list.gaps().collect();
             assert_eq!(
                 gaps,
-                ["old has an earlier release: its requests are missing"]
+                ["old does not know this request: its requests are missing"]
             );
         }
         assert_eq!(get(&node, "/v1/mesh/usage?days=401").await.status, 400);

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The files in its folder that a running node has locked.
 pub(super) const LOCKS: [&str; 3] = ["lock", "batches/lock", "usage.lock"];
 
-/// A node looks for the request each second. One of an earlier release never does.
+/// A node looks for the request each second.
 const CONFIRM_SECONDS: u32 = 10;
 
 /// Longer than a graceful shutdown with the default `stop_timeout`.

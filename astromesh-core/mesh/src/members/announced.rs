@@ -20,7 +20,7 @@ pub fn is_alive(member: &Member) -> bool {
     !member.is_local && member.confirmed && member.status == Status::Alive
 }
 
-/// The machine of a member. `None` if it does not report it, as releases before 0.1.3.
+/// The machine of a member. `None` if it does not report it, as most programs that embed `maia`.
 pub fn machine_of(member: &Member) -> Option<MachineId> {
     member.metadata().get(key::MACHINE)?.parse().ok()
 }

@@ -83,7 +83,7 @@ impl Times {
         }
     }
 
-    /// The times of another node. Earlier releases do not publish them.
+    /// The times of another node. Only daemons publish them.
     pub(crate) fn of_member(member: &Member) -> Self {
         let times = member.metadata().get(TIMES).and_then(|text| {
             let (round, silence) = text.split_once('/')?;

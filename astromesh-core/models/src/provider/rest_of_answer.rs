@@ -224,7 +224,7 @@ fn appended_text(request: &ModelRequest, fields: &JsonObject<'_>) -> Option<Stri
     }
     let last = fields.clone().pop(list_of_messages(request.api));
     let text = text_of(&last["content"]).filter(|_| last["role"] == "assistant")?;
-    last_bytes(&text, request.appended_bytes.unwrap_or(text.len()))
+    last_bytes(&text, request.appended_bytes?)
 }
 
 fn last_bytes(text: &str, bytes: usize) -> Option<String> {
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn the_question_is_not_taken_for_the_answer_of_an_earlier_release() {
+    fn the_question_is_not_taken_for_the_answer() {
         let last = |role| json!({"model": "m", "messages": [{"role": role, "content": "One"}]});
         for (api, body, expected) in [
             (ModelApi::ChatCompletions, last("assistant"), Some("One")),
@@ -547,7 +547,8 @@ mod tests {
                 None,
             ),
         ] {
-            let request = request(api, &body);
+            let mut request = request(api, &body);
+            request.appended_bytes = Some("One".len());
             let fields = JsonObject::parse_deep(&request.body).expect("an object");
             assert_eq!(
                 appended_text(&request, &fields).as_deref(),

@@ -150,13 +150,10 @@ fn change(keys: &Keys, revoked: Option<&Keys>) -> KeyChange {
 async fn send_all(tls: &Tls, to: &[&Member], change: &KeyChange) -> Vec<Result<(), String>> {
     let send = |member: &Member| {
         let machine = machine_of(member);
-        let (url, release) = (member.url().clone(), member.release().cloned());
+        let url = member.url().clone();
         async move {
             let Some(machine) = machine else {
-                return Err(match release {
-                    Some(release) => format!("release {release} cannot take a new key: update it"),
-                    None => "its program replaces its key itself".to_owned(),
-                });
+                return Err("its program replaces its key itself".to_owned());
             };
             let client = Client::with_key(PATIENCE, Some(tls.to_machine(machine)));
             let answer: Result<IgnoredAny, _> = client.post(&url, "/v1/mesh/key", change).await;

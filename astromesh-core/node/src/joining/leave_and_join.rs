@@ -19,7 +19,7 @@ use tokio::time::Instant;
 /// How long the requests in flight may take to finish if the node leaves without stopping: `astromeshctl mesh leave` waits for it.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The node goes on when no other one has forwarded a request for so long. Older releases cannot confirm that they have stopped.
+/// The node goes on when no other one has forwarded a request for so long. Static gateways and 0.40 nodes cannot confirm that they have stopped.
 pub(crate) const QUIET: Duration = Duration::from_millis(250);
 
 /// The only copy of a batch waits for a slow member during this fraction of `stop_timeout`. With the default, that is no longer than the

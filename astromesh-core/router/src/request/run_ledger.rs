@@ -193,7 +193,6 @@ impl RunLedger {
         }
         let mut entries = self.0.lock();
         entries.has_used_fallback |= reported.has_used_fallback;
-        // Nodes up to 0.1.7 report these two ends as two crashes, and report no other number.
         if response.status() == StatusCode::GATEWAY_TIMEOUT {
             entries.add(RunFailure::Timeout);
         } else if !may_run_twice {

@@ -72,7 +72,7 @@ impl MachineClient {
     /// The key in the metadata of a node. The value is what [`Display`](fmt::Display) writes.
     pub const METADATA: &str = "client";
 
-    /// What a member has published. `None` for earlier releases, and for other programs.
+    /// What a member has published. `None` for other programs.
     pub fn of_member(member: &Member) -> Option<Self> {
         let mut parts = member.metadata().get(Self::METADATA)?.split('/');
         let tag = parts.next().filter(|tag| tag.len() == TAG_CHARS)?;
@@ -93,7 +93,7 @@ impl MachineClient {
         ClientName::of_machine(node, (self.claim == NameClaim::Tagged).then_some(&self.tag))
     }
 
-    /// Whether this machine leaves the name without a tag to another one with the same host name. `None` is a machine of an earlier release.
+    /// Whether this machine leaves the name without a tag to another one with the same host name. `None` is a machine that publishes no claim.
     pub fn yields_to(&self, other: Option<&Self>) -> bool {
         match other {
             _ if self.claim == NameClaim::Tagged => false,

@@ -35,13 +35,13 @@ pub(super) fn problems<'a>(nodes: impl Iterator<Item = &'a NodeServers> + Clone)
     }
     let in_mesh = current.map(|(_, it)| it.in_mesh).max().unwrap_or_default();
     // Static peers have no id, and may have no key.
-    let earlier = nodes.filter(|node| node.revoked.is_none() && !node.node_id.is_empty());
-    let earlier: Vec<_> = earlier.map(|node| node.node.clone()).collect();
-    if in_mesh > 0 && !earlier.is_empty() {
+    let unaware = nodes.filter(|node| node.revoked.is_none() && !node.node_id.is_empty());
+    let unaware: Vec<_> = unaware.map(|node| node.node.clone()).collect();
+    if in_mesh > 0 && !unaware.is_empty() {
         texts.push(format!(
-            "the mesh has revoked {}, which the earlier release on {} does not learn: update it, or name them in its spec.api.revoked",
+            "the mesh has revoked {}, which {} does not learn: upgrade that node, or give it the key of the mesh",
             count(in_mesh as u64, "client"),
-            some_of(&earlier)
+            some_of(&unaware)
         ));
     }
     let problem = |text| Problem::new(Severity::Warning, text).of(Topic::Settings);
@@ -86,8 +86,6 @@ mod tests {
         let [in_mesh] = &texts(&nodes[1..], 2)[..] else {
             panic!("expected one line")
         };
-        assert!(
-            in_mesh.starts_with("the mesh has revoked 2 clients, which the earlier release on c ")
-        );
+        assert!(in_mesh.starts_with("the mesh has revoked 2 clients, which c does not learn"));
     }
 }

@@ -164,7 +164,7 @@ async fn a_stored_object_is_not_missing_at_a_node_that_the_replicas_no_longer_li
         assert_eq!(answer.status, 503, "{}", answer.detail());
     }
 
-    // This is what a replica gets from such a node, also from one of an earlier release.
+    // This is what a replica gets from such a node.
     let member = Client::with_key(PATIENCE, Some(Tls::new(&mesh.keys)));
     let request = Request::get(&file)
         .header(HOPS_HEADER, 1)

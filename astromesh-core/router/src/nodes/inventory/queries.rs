@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_FOR_EACH: Duration = Duration::from_millis(4);
 
-/// For one list. A node of an earlier release may wait for its model servers.
+/// For one list. A static peer or a 0.40 node may wait for its model servers.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why there is no answer of a node that is off, or cannot be reached.
@@ -260,7 +260,7 @@ impl NodeQueries {
                     }
                     // The path, or a value in it, is unknown there.
                     Some((StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST, _)) => {
-                        Err("has an earlier release")
+                        Err("does not know this request")
                     }
                     Some(_) => Err("refuses to answer"),
                 };
