@@ -15,6 +15,7 @@ mod output;
 mod processes;
 mod pull;
 mod reference;
+mod releases;
 mod requests;
 mod restarts;
 mod revocations;

@@ -61,12 +61,12 @@ fn mesh_nodes_fits_the_terminal() {
     let url = daemon.url();
     let expected =
         "  NAME           STATUS   SINCE  ADDRESS          ROLE    VERSION  AGENTS  REQS  CPU
-  worker-7f3a2c  suspect     6s  172.18.0.6:8000  worker  0.1.0         2     3  41%
-  worker-3       ejected    12s  worker-3:8000    worker  0.1.0         0     0   2%
-* gateway        alive      14m  gateway:8000     worker  0.1.0         0     4  12%
-  inference      alive      14m  inference:8000   worker  0.1.0         0     0   2%
-  worker-1       alive      14m  worker-1:8000    worker  0.1.0         0     0   2%
-  worker-2       alive      14m  worker-2:8000    worker  0.1.0         0     2   2%
+  worker-7f3a2c  suspect     6s  172.18.0.6:8000  worker  0.2.0         2     3  41%
+  worker-3       ejected    12s  worker-3:8000    worker  0.2.0         0     0   2%
+* gateway        alive      14m  gateway:8000     worker  0.2.0         0     4  12%
+  inference      alive      14m  inference:8000   worker  0.2.0         0     0   2%
+  worker-1       alive      14m  worker-1:8000    worker  0.2.0         0     0   2%
+  worker-2       alive      14m  worker-2:8000    worker  0.2.0         0     2   2%
 
 ! worker-7f3a2c suspect for 6s: last heartbeat 21s ago; becomes dead in 9s
 ! worker-3 ejected for 12s: its last 5 requests failed: HTTP 500; tested until it recovers

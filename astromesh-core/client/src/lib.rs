@@ -14,6 +14,7 @@ pub mod error;
 pub mod events;
 pub mod member_views;
 pub mod pull;
+mod releases;
 mod run_response;
 pub mod spreadsheet;
 pub mod status;
