@@ -231,7 +231,7 @@ machine_has() {
 
 # The last release is compiled from its commit, and its nodes and those of this one are in one mesh under load.
 upgrade() {
-    if ! released_source; then
+    if ! released_source "$LAST_RELEASE"; then
         not_run "an upgrade from the last release: this clone has no commit $LAST_RELEASE"
         return
     fi

@@ -73,10 +73,10 @@ llvm_profdata() {
     rustup component add llvm-tools 2>/dev/null || conda_tool "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: //p')"
 }
 
-# Extracts the last release, and sets $released to its folder.
+# released_source COMMIT: extracts the commit, and sets $released to its folder.
 released_source() {
-    released=$PWD/target/released/$LAST_RELEASE
-    git cat-file -e "$LAST_RELEASE^{commit}" && mkdir -p "$released" && git archive "$LAST_RELEASE" | tar -x -C "$released"
+    released=$PWD/target/released/$1
+    git cat-file -e "$1^{commit}" && mkdir -p "$released" && git archive "$1" | tar -x -C "$released"
 }
 
 # docker_plugin NAME PROGRAM: makes the program a command of Docker, in the folder $DOCKER_CONFIG.

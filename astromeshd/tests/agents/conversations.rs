@@ -732,7 +732,7 @@ async fn worker_process(
     DaemonProcess::start_in(folder, command, name, &url, &spec).await
 }
 
-/// Nodes of the last release cannot copy sessions. Those of upgraded nodes survive the upgrade of all others, and a restart.
+/// The sessions of upgraded nodes survive the upgrade of all others, and a restart.
 #[tokio::test]
 #[ignore = "`.ci/run upgrade` runs it with the program of the last release"]
 async fn sessions_of_new_nodes_survive_an_upgrade_from_the_last_release() {
