@@ -1,6 +1,6 @@
 //! What the commands say about an agent and a model whose requests fail.
 
-use crate::stage::{FakeDaemon, http, json, member, seen_by_gateway};
+use crate::stage::{FakeDaemon, http, json, member, seen_by_gateway, status_json};
 use astromesh_core::api::{MemberStatus, ServerList};
 use astromesh_core::report::health::{assess, summarize};
 use serde_json::{Value, from_value, json};
@@ -32,7 +32,7 @@ fn daemon(billing: &Value, big: &Value) -> FakeDaemon {
             "GET /v1/mesh/servers" => json(&servers),
             "GET /v1/agents" => json(&json!({"agents": [{"name": "coder"}]})),
             "GET /readyz" => json(&json!({"ready": true, "status": "ready", "conditions": []})),
-            _ => json(&status),
+            _ => status_json(&status),
         };
         http(200, &body)
     })

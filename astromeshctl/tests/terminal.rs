@@ -1,7 +1,8 @@
 //! What the program does on a terminal, and not in a pipe.
 
 use crate::stage::{
-    CliOutput, EVENTS, FakeDaemon, alone, delta, ejected, five_nodes, http, json, mesh_off, program,
+    CliOutput, EVENTS, FakeDaemon, alone, delta, ejected, five_nodes, http, mesh_off, program,
+    status_json,
 };
 use lab::run_streams::{Expected, RunStream};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -463,7 +464,7 @@ fn a_conversation_begins_if_a_node_that_does_not_answer_may_have_the_model() {
                 "GET /v1/models" => {
                     r#"{"object":"list","data":[],"has_more":false,"incomplete":true}"#
                 }
-                "GET /v1/system/status" => return http(200, &json(&status)),
+                "GET /v1/system/status" => return http(200, &status_json(&status)),
                 _ => r#"{"nodes":[{"node":"gateway"}]}"#,
             };
             http(200, body.as_bytes())
