@@ -29,6 +29,7 @@ fn strike(house: &mut House) {
     match house.rng.below(60) {
         0..3 => house.kill(place),
         3..10 if house.machines[place].jobs.is_none() => house.start(place),
+        10 | 11 if !house.disks_forget => {}
         10 if house.machines[place].jobs.is_none() => house.replace_disk(place, Disk::default()),
         11 if house.machines[place].jobs.is_none() => {
             let backup = house.machines[place].backup.clone();

@@ -48,6 +48,8 @@ pub(super) struct House {
     pub(super) cuts: BTreeSet<(usize, usize)>,
     /// The share of messages that are lost.
     pub(super) loss: f64,
+    /// Whether a fault may wipe a disk or restore its backup, while its machine keeps its id.
+    pub(super) disks_forget: bool,
     /// When a clock was last set. Others remember for some seconds what it said.
     pub(super) clock_change: Instant,
     pub(super) lists: BTreeMap<ListId, Expected>,
@@ -59,6 +61,8 @@ pub(super) struct House {
     pub(super) has_limit: bool,
     /// Where each request was started, and whether that machine took it for new.
     pub(super) starts: Vec<(ListId, usize, bool)>,
+    /// The machines that had each batch on their disks when its first request started.
+    pub(super) first_holders: BTreeMap<ListId, Vec<usize>>,
     /// The share of requests that fail.
     pub(super) failures: f64,
     /// How long a request takes. `None`: up to 3 s.
@@ -91,12 +95,14 @@ impl House {
             machines: (0..machines).map(Machine::new).collect(),
             cuts: BTreeSet::new(),
             loss: 0.0,
+            disks_forget: true,
             clock_change: Instant::START,
             lists: BTreeMap::new(),
             runs: BTreeMap::new(),
             slots: 4,
             has_limit: false,
             starts: Vec::new(),
+            first_holders: BTreeMap::new(),
             failures: 0.1,
             request_time: None,
             request_bytes: 200,
@@ -498,6 +504,8 @@ impl House {
             }
             Output::Run(list, line) => {
                 self.check_run(place, list, line);
+                let holders = self.holders(list);
+                self.first_holders.entry(list).or_insert(holders);
                 let machine = &mut self.machines[place];
                 let is_new = machine.jobs.iter().all(|it| !it.may_have_begun(list));
                 machine.disk.begun.insert(list);
