@@ -242,6 +242,7 @@ impl World {
             id: None,
             address: Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             is_local: true,
+            is_verified: true,
             ..Caller::default()
         };
         self.call(name, caller, request)

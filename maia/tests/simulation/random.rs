@@ -1,6 +1,8 @@
 //! Random runs with all kinds of faults. A failure prints the seed that reproduces it.
 
-use maia::sim::chaos;
+use maia::sim::{Sim, chaos};
+use maia::{Config, Status};
+use std::time::Duration;
 use wait::search_size;
 
 #[test]
@@ -39,6 +41,27 @@ fn a_program_without_the_key_cannot_change_a_member_list() {
     for seed in 0..seeds {
         let outcome = chaos::run_with_outsider(seed, 3 + seed as usize, events);
         assert!(outcome.violations.is_empty(), "{outcome:#?}");
+    }
+}
+
+/// The random runs end a drain in this way, and then expect that a policy can remove the node.
+#[test]
+fn a_simulated_node_leaves_and_rejoins_with_and_without_a_key() {
+    for requires_key in [false, true] {
+        let config = Config {
+            requires_key,
+            ..Config::default()
+        };
+        let mut mesh = Sim::empty(1, config);
+        mesh.start("ana", &[]);
+        mesh.start("bob", &["ana"]);
+        mesh.run_for(Duration::from_secs(5));
+        mesh.leave("bob");
+        mesh.run_for(Duration::from_secs(5));
+        assert_eq!(mesh.belief("ana", "bob"), Some(Status::Left));
+        mesh.rejoin("bob");
+        mesh.run_for(Duration::from_secs(5));
+        assert_eq!(mesh.belief("ana", "bob"), Some(Status::Alive));
     }
 }
 
