@@ -87,7 +87,8 @@ fn the_line_of_an_event_tells_namesakes_apart() {
 #[test]
 fn a_rejected_command_is_reported() {
     let mut mesh = Sim::new(7, &["ana", "bob"]);
-    mesh.run_for(secs(10));
+    // Bob takes the lead over after ten seconds, and the mesh is not whole meanwhile.
+    mesh.run_for(secs(20));
     let nowhere = "http://0.0.0.0:8000".parse().expect("an address");
     mesh.command("ana", Command::Url(nowhere));
     mesh.run_for(secs(1));

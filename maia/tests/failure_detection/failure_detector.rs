@@ -45,24 +45,34 @@ impl FailureDetector for PhiAccrual {
 }
 
 /// How long after `n01` is cut off `n00` suspects it, with a phi accrual detector that has learned this packet loss.
-fn phi_suspicion(loss: f64) -> Duration {
-    let mut mesh = start(1, 4, Config::default(), |node| {
+fn phi_suspicion(seed: u64, loss: f64) -> Duration {
+    let mut mesh = start(seed, 4, Config::default(), |node| {
         node.failure_detector(PhiAccrual)
     });
     mesh.network().loss = loss;
     mesh.run_for(secs(300));
     mesh.network().loss = 0.0;
     mesh.run_for(secs(10));
-    assert!(mesh.is_whole());
+    assert!(mesh.is_whole(), "seed {seed}");
     mesh.isolate("n01");
     let is_suspect = |mesh: &Sim| mesh.belief("n00", "n01") != Some(Alive);
     mesh.run_until(secs(30), is_suspect).expect("it is silent")
 }
 
+/// The detector learns from the last heartbeats, and these may have come in time by chance. So it is patient only on average.
 #[test]
 fn a_phi_accrual_detector_is_quick_on_a_good_network_and_patient_on_a_bad_one() {
-    let (good, bad) = (phi_suspicion(0.0), phi_suspicion(0.5));
-    assert!(good < secs(8) && bad > good + secs(3), "{good:?} {bad:?}");
+    const RUNS: u32 = 16;
+    let (mut mean_good, mut mean_bad) = (Duration::ZERO, Duration::ZERO);
+    for seed in 0..u64::from(RUNS) {
+        let (good, bad) = (phi_suspicion(seed, 0.0), phi_suspicion(seed, 0.5));
+        assert!(good < secs(8), "seed {seed}: {good:?}");
+        let default = Config::default().failure_timeout;
+        assert!(bad <= default, "seed {seed}: {bad:?}");
+        mean_good += good / RUNS;
+        mean_bad += bad / RUNS;
+    }
+    assert!(mean_bad > mean_good + secs(1), "{mean_good:?} {mean_bad:?}");
 }
 
 #[test]

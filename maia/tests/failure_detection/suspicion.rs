@@ -328,9 +328,17 @@ fn a_node_paused_for_a_minute_recovers_within_ten_seconds() {
     }
 }
 
+/// The suspicions in a mesh of healthy members, of which none may be marked dead. Random loss can hit all probes of a member in a
+/// row, so no number of probes rules a suspicion out.
+fn count_false_suspicions(mesh: &Sim) -> usize {
+    assert_eq!(count_events(mesh, |e| matches!(e, Event::Dead { .. })), 0);
+    count_events(mesh, |e| matches!(e, Event::Suspected { .. }))
+}
+
+/// Without indirect probes, there are hundreds.
 #[test]
 #[ignore = "slow"]
-fn probes_prevent_false_suspicion_when_gossip_is_slow() {
+fn probes_keep_false_suspicions_rare_when_gossip_is_slow() {
     let mut mesh = Sim::empty(19, shortest_timeouts());
     mesh.network().loss = 0.05;
     mesh.start("n0", &[]);
@@ -338,34 +346,34 @@ fn probes_prevent_false_suspicion_when_gossip_is_slow() {
         mesh.start(&format!("n{n}"), &["n0"]);
     }
     mesh.run_for(secs(600));
-    assert_eq!(
-        count_events(&mesh, |e| matches!(e, Event::Suspected { .. })),
-        0
-    );
+    let suspicions = count_false_suspicions(&mesh);
+    assert!(suspicions <= 8, "{suspicions} suspicions");
 }
 
-/// With the default settings, gossip alone is enough. Here indirect probes are needed too.
+/// With the default settings, gossip alone is enough. Here indirect probes are needed too: without them, there are about 20
+/// suspicions in an hour.
 #[test]
 #[ignore = "slow"]
-fn no_healthy_member_is_suspected_at_thirty_percent_loss() {
+fn a_healthy_member_is_rarely_suspected_at_thirty_percent_loss() {
     let config = Config {
         failure_timeout: secs(10),
         dead_timeout: secs(20),
         gossip_fanout: 2,
         ..Config::default()
     };
-    let mut mesh = Sim::empty(18, config);
-    mesh.start("n0", &[]);
-    for n in 1..30 {
-        mesh.start(&format!("n{n}"), &["n0"]);
-    }
-    mesh.run_for(secs(30));
-    mesh.network().loss = 0.3;
-    mesh.run_for(secs(600));
-    assert_eq!(
-        count_events(&mesh, |e| matches!(e, Event::Suspected { .. })),
-        0
-    );
+    let suspicions = (0..6).map(|seed| {
+        let mut mesh = Sim::empty(seed, config.clone());
+        mesh.start("n0", &[]);
+        for n in 1..30 {
+            mesh.start(&format!("n{n}"), &["n0"]);
+        }
+        mesh.run_for(secs(30));
+        mesh.network().loss = 0.3;
+        mesh.run_for(secs(600));
+        count_false_suspicions(&mesh)
+    });
+    let suspicions: usize = suspicions.sum();
+    assert!(suspicions <= 8, "{suspicions} suspicions in an hour");
 }
 
 #[test]

@@ -124,9 +124,25 @@ fn a_hundred_changes_in_a_second_take_few_bytes() {
     assert!(mesh.bytes() <= 200_000, "{} bytes", mesh.bytes());
 }
 
+/// Runs the mesh until no exchange is in flight, and no node begins one by itself within `time`.
+fn run_until_quiet(mesh: &mut Sim, time: Duration) {
+    for _ in 0..1_000 {
+        let messages = mesh.messages();
+        mesh.run_for(20 * MILLISECOND);
+        let is_idle =
+            |name: &String| mesh.node(name).expect("it runs").deadline() > mesh.now() + time;
+        if mesh.messages() == messages && mesh.running().iter().all(is_idle) {
+            return;
+        }
+    }
+    panic!("the mesh is never quiet for {time:?}");
+}
+
 #[test]
 fn a_member_has_one_announcement_in_flight_and_then_gets_the_newest_record() {
     let mut mesh = sixteen_members();
+    // The regular gossip would count as calls too.
+    run_until_quiet(&mut mesh, 20 * MILLISECOND);
     mesh.pause("n2");
     let calls = mesh.calls_to("n2");
     for done in 1..=200 {

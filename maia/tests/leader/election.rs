@@ -269,7 +269,7 @@ fn a_custom_election_rule_applies_from_the_start() {
     assert!(!outputs.iter().any(reports), "{outputs:?}");
 }
 
-/// The nodes on which `Mesh::lead` would run its job.
+/// The nodes whose view says that they have led alone for two rounds.
 fn sole_leaders(mesh: &Sim) -> Vec<String> {
     let mut running = mesh.running();
     running.retain(|name| {
@@ -301,6 +301,8 @@ fn never_two_nodes_lead_alone() {
         expected_nodes: Some(FIVE.len()),
         ..Config::default()
     };
+    // The successor has its lease within 1.6 s and must lead for two rounds. Its view shows that with the next round.
+    let handover = secs(2) + 3 * config.gossip_interval;
     for seed in 0..search_size(3, 20) {
         let mut mesh = Sim::empty(seed, config.clone());
         mesh.start("ana", &[]);
@@ -313,10 +315,10 @@ fn never_two_nodes_lead_alone() {
 
         mesh.leave("eve");
         let change = run_with_one_leader(&mut mesh, secs(30), "the leader leaves");
-        assert!(change <= secs(6), "{change:?}");
+        assert!(change <= handover, "{change:?}");
         mesh.start("zoe", &["ana"]);
         let change = run_with_one_leader(&mut mesh, secs(40), "a greater one comes");
-        assert!(change <= secs(6), "{change:?}");
+        assert!(change <= handover, "{change:?}");
         assert_eq!(sole_leaders(&mesh), ["zoe"]);
 
         mesh.split(&["zoe", "ana"]);

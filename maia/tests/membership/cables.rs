@@ -92,15 +92,18 @@ fn a_member_is_called_where_it_was_met_until_that_fails() {
     );
 
     // The cable is pulled out, and then the router is switched off.
-    let mut called = Vec::new();
-    while called.len() < 6 {
-        for (exchange, to, _) in next_requests(&mut ana) {
-            called.push(to.to_string());
+    let mut failures = 0;
+    while failures < 6 {
+        // The address changes after every second failure. Calls that begin together have the same one.
+        let expected = [BOB[1], BOB[0]][failures / 2 % 2];
+        for (exchange, to, request) in next_requests(&mut ana) {
+            assert_eq!(to.as_str(), expected, "after {failures} failures");
+            // A request for a vote goes with the gossip of a round, and their failures count as one.
+            failures += usize::from(!matches!(request, MeshRequest::Vote { .. }));
             let answer = Err(RequestError::TimedOut);
             drop(ana.handle(ana.deadline(), Input::Answer { exchange, answer }));
         }
     }
-    assert_eq!(called, [BOB[1], BOB[1], BOB[0], BOB[0], BOB[1], BOB[1]]);
 }
 
 #[test]

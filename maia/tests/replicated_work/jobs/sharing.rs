@@ -41,11 +41,16 @@ fn members_that_join_later_share_a_backlog_within_their_limits() {
 
 #[test]
 fn a_backlog_runs_in_its_order() {
-    let mut house = with_backlog(1, 1);
-    house.run_for(secs(400));
-    let starts = house.starts.iter();
-    let ends: Vec<_> = starts.map(|(id, ..)| house.lists[id].terms.ends).collect();
-    assert!(ends.len() == JOBS && ends.is_sorted());
+    for seed in 0..10 {
+        let mut house = with_backlog(seed, 1);
+        house.run_for(secs(400));
+        let starts = house.starts.iter();
+        let ends: Vec<_> = starts.map(|(id, ..)| house.lists[id].terms.ends).collect();
+        assert_eq!(ends.len(), JOBS, "seed {seed}");
+        // The first jobs find a free place and do not wait. They start in the order in which the disk has stored them.
+        let backlog = &ends[house.slots..];
+        assert!(backlog.is_sorted(), "seed {seed}: {backlog:?}");
+    }
 }
 
 #[test]

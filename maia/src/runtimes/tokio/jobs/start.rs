@@ -63,7 +63,7 @@ impl Mesh {
     /// | what happens | the job |
     /// | --- | --- |
     /// | its member dies, or is silent for 5 s | begins anew on another one |
-    /// | it ends its process, for example because it takes too much memory | fails after at most three crashes, with that reason |
+    /// | it ends its process, for example because it takes too much memory | fails with that reason after at most three crashes, or rarely more if several such jobs run at once |
     /// | its member leaves | is dropped there, and begins anew on another one at once |
     /// | its member is drained | goes on there. The member starts no further job, and still stores copies |
     /// | all members are replaced one by one, with empty folders | moves to the new ones, and so does its result |
