@@ -2,6 +2,7 @@
 
 pub(super) mod limited_service;
 pub(super) mod server;
+pub(super) mod server_runtimes;
 pub(super) mod shared_listener;
 pub(super) mod shutdown;
 pub(super) mod signal;

@@ -136,7 +136,11 @@ impl Mesh {
             let accept = async |stream| Ok((stream, false));
             server::serve(mesh, listener, accept, service, most_connections, stop).await;
         };
+        let runtimes = self.0.server_runtimes.clone();
+        runtimes.expect_server();
+        let mut until_stop = self.0.has_left.subscribe();
         async move {
+            runtimes.add_current(async move { while until_stop.changed().await.is_ok() {} });
             // The protocol thread accepts the connections, even while the threads of the program are busy.
             let protocol = protocol_thread::runtime();
             if let Ok(listener) = SharedListener::new(listener, &protocol) {
