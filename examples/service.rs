@@ -34,10 +34,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// A client has a job: the least busy instance runs it.
-/// If that fails, another one runs it again.
+/// If that instance fails or hangs, another one runs it again.
 async fn job(mesh: State<Mesh>, job: String) -> impl IntoResponse {
     let request = Request::post("/run").body(job).expect("a valid path");
-    let response = mesh.client("jobs").idempotent().send(request).await;
+    let workers = mesh.client("jobs").idempotent();
+    let workers = workers.attempt_timeout(Duration::from_secs(5)); // more than a job takes
+    let response = workers.send(request).await;
     response.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
 }
 

@@ -74,12 +74,16 @@ async fn respond(
     })
 }
 
-/// A client has a job: the least busy instance runs it. If that fails, another one runs it again.
+/// A client has a job: the least busy instance runs it. If that instance fails or hangs, another one runs it again.
 async fn job(node: &Handle, job: Bytes) -> Result<Response<Bytes>, Error> {
     let mut members = node.choose_service("jobs");
     while let Some(member) = members.next().await {
         let request = Request::post("/run").body(Full::new(job.clone()))?;
-        match call(member.url(), request).await {
+        let hangs = async {
+            Timer::after(Duration::from_secs(5)).await; // more than a job takes
+            Err("no response in time".into())
+        };
+        match smol::future::or(call(member.url(), request), hangs).await {
             Ok(response) if response.status().is_success() => {
                 member.answered();
                 return Ok(response);

@@ -163,6 +163,21 @@ async fn the_service_on_smol() {
 }
 
 #[tokio::test]
+async fn another_instance_runs_the_jobs_of_a_frozen_one() {
+    let run = async |name: &str| {
+        let first = Instance::start(name, None).await;
+        let second = Instance::start(name, Some(first.address)).await;
+        eventually("both run jobs", async || {
+            nine_jobs(first.address).await.len() == 2
+        })
+        .await;
+        second.signal("-STOP").await;
+        assert_eq!(nine_jobs(first.address).await, [9], "{name}");
+    };
+    tokio::join!(run("service"), run("service_smol"));
+}
+
+#[tokio::test]
 async fn each_example_for_deployments_joins_the_mesh_that_a_variable_names() {
     for name in [
         "agent",
