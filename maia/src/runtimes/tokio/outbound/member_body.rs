@@ -14,7 +14,8 @@ use std::task::{Context, Poll};
 /// The body of a response from another member. The request counts as in flight until this is dropped.
 ///
 /// If the member is marked dead before the body is complete, the body ends with an error. It does so too
-/// within 15 s if the member's machine has rebooted. A body that breaks off counts as a failure of the member.
+/// within 15 s if the member's machine has rebooted and is back at the same address. A body that breaks off counts as a
+/// failure of the member.
 pub struct MemberBody {
     body: DeadlineBody<Incoming>,
     connection: Loan,
