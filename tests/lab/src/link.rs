@@ -13,13 +13,17 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The connections of a link take turns with parts of this size.
 const PART_BYTES: usize = 4 * 1_024;
 
 /// A connection may send so far ahead of the wire, because a timer has no finer steps.
 const SEND_AHEAD: Duration = Duration::from_millis(2);
+
+/// Linux gives up a connection that has not opened after this time. Without a limit, a long pause would collect thousands of sockets,
+/// which all tests of the process share.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(127);
 
 /// Relays the connections to the servers of one machine. Dropping it closes them.
 #[derive(Debug)]
@@ -139,7 +143,7 @@ impl Link {
         }
     }
 
-    /// Nothing arrives for this time, and nothing is lost.
+    /// Nothing arrives for this time. Open connections lose nothing, and new ones fail after about two minutes.
     pub fn pause(&self, time: Duration) {
         *self.wire.paused_until.lock().unwrap() = Instant::now() + time;
     }
@@ -171,7 +175,8 @@ impl Wire {
         mut client: TcpStream,
         server: SocketAddr,
     ) -> io::Result<()> {
-        self.wait_until(Instant::now() + self.round_trip).await;
+        let opened = self.wait_until(Instant::now() + self.round_trip);
+        timeout(OPEN_TIMEOUT, opened).await?;
         self.pass(&flow).await;
         let mut server = TcpStream::connect(server).await?;
         server.set_nodelay(true)?;
