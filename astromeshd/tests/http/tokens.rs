@@ -24,7 +24,8 @@ async fn get(node: &Daemon, path: &str, token: &str) -> Response {
     stream.write_all(request.as_bytes()).await.unwrap();
     let (mut rest, mut line) = (BufReader::new(stream), String::new());
     rest.read_line(&mut line).await.unwrap();
-    let status = line[9..12].to_owned();
+    // There is none if the token is revoked while the request is in flight.
+    let status = line.get(9..12).unwrap_or_default().to_owned();
     Response { status, rest }
 }
 

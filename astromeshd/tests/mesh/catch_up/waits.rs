@@ -1,11 +1,11 @@
 //! Who waits at a node that reaches no member, for how long, and when such a node is ready.
 
-use super::{CHAT, Caller, LONGEST, REVOCATIONS, millis, node};
+use super::{CHAT, Caller, LONGEST, REVOCATIONS, chat, millis, node};
 use crate::mesh::background_calls::{administer, start_behind};
 use crate::mesh::key::client;
-use crate::support::{TestNode, eventually, get, settle};
+use crate::support::{self, TestNode, eventually, get, settle};
 use astromesh_core::api::{HOPS_HEADER, ModelList, RevocationReceipt, Revocations};
-use astromesh_core::http::{Answer, full};
+use astromesh_core::http::{Answer, CallError, full};
 use astromeshd::Daemon;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -53,6 +53,24 @@ async fn send_head(node: &Daemon, caller: &Caller, length: usize, more: &str) ->
     stream.set_nodelay(true).unwrap();
     stream.write_all(head.as_bytes()).await.unwrap();
     stream
+}
+
+/// Whether the node rejects a token whose revocation may arrive at any moment. It closes the connection of a request that is in
+/// flight then, and must reject the next request.
+async fn is_rejected(caller: &Caller, method: Method, path: &str, body: &str) -> bool {
+    let send = async || {
+        let request = Request::builder().method(&method).uri(path);
+        let mut request = request.body(full(body.to_owned())).unwrap();
+        *request.headers_mut() = caller.headers.clone();
+        support::client().send_request(&caller.url, request).await
+    };
+    match send().await {
+        Err(CallError::Broken { reason, .. }) => {
+            assert_eq!(send().await.unwrap().status, 401, "after: {reason}");
+            true
+        }
+        answer => answer.unwrap().status == 401,
+    }
 }
 
 async fn is_incomplete(node: &Daemon) -> bool {
@@ -236,20 +254,33 @@ async fn the_wait_does_not_ask_for_a_body_that_will_be_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_first_member_that_comes_an_hour_later_stops_nothing() {
+    first_member_comes_after(millis(3_600_000)).await;
+}
+
+/// The node looks for open requests of revoked tokens once a second.
+#[tokio::test(start_paused = true)]
+async fn a_late_first_member_stops_nothing_at_any_moment_of_a_second() {
+    for delay in (23_500..24_500).step_by(125) {
+        first_member_comes_after(millis(delay)).await;
+    }
+}
+
+/// A lone node serves its clients without a delay while its first member arrives with a revocation.
+async fn first_member_comes_after(delay: Duration) {
     let (key, server) = (Key::generate(), server().await);
     let (port, link) = (free_address().port(), Link::new(millis(600), 1_000));
     let near = node("near", Some(&key), &server).port(port);
     let far = node("far", Some(&key), &server).seed_url(format!("http://127.0.0.1:{port}"));
     let far = start_behind(&link, far).await;
     administer(&far, &key, REVOCATIONS, "revoked").await;
-    link.pause(millis(3_600_000));
+    link.pause(delay);
     let near = near.start().await;
     assert_eq!(get(&near, "/readyz").await.status, 200);
-    sleep(millis(3_590_000)).await;
+    sleep(delay - millis(10_000)).await;
 
     let ana = Caller::new(&near, Some(&key), "ana");
     let revoked = Caller::new(&near, Some(&key), "revoked");
-    while revoked.get("/v1/models/near").await.status != 401 {
+    while !is_rejected(&revoked, Method::GET, "/v1/models/near", "").await {
         assert_eq!(timed(ana.chat("near")).await, (200, false));
         assert_eq!(get(&near, "/readyz").await.status, 200);
         sleep(millis(100)).await;
@@ -336,7 +367,7 @@ async fn a_node_that_cannot_call_learns_a_missed_revocation_from_its_callers() {
     to_far.close();
     let revoked = Caller::new(&near, Some(&key), "revoked");
     within(millis(1_200), "it is refused", async || {
-        revoked.chat("near").await.status == 401
+        is_rejected(&revoked, Method::POST, CHAT, &chat("near").to_string()).await
     })
     .await;
 }
