@@ -514,9 +514,7 @@ pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Dur
     // Longer times overflow the clock.
     const YEAR: f64 = 366.0 * 24.0 * 60.0 * 60.0;
     let value = serde_json::Value::deserialize(deserializer)?;
-    let seconds = value
-        .as_f64()
-        .or_else(|| parse_seconds(value.as_str()?.trim()));
+    let seconds = value.as_f64().or_else(|| parse_seconds(value.as_str()?));
     let Some(seconds) = seconds.filter(|seconds| *seconds <= YEAR) else {
         let reason = r#"expected a time up to a year, such as 2, 0.5 or "200ms""#;
         return Err(D::Error::custom(reason));
@@ -538,17 +536,7 @@ pub(crate) fn optional_duration<'de, D: Deserializer<'de>>(
 
 /// The seconds of a time such as `2`, `200ms`, `5m` or `1d`.
 pub fn parse_seconds(text: &str) -> Option<f64> {
-    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
-    let scale = match unit.trim_start() {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3_600.0,
-        "d" => 86_400.0,
-        _ => return None,
-    };
-    let number: f64 = text[..text.len() - unit.len()].parse().ok()?;
-    Some(number * scale)
+    maia::parse_duration(text).map(|time| time.as_secs_f64())
 }
 
 #[cfg(test)]
@@ -570,6 +558,9 @@ mod tests {
             ("1m", 60_000),
             ("1.5h", 5_400_000),
             ("1d", 86_400_000),
+            (" .5m ", 30_000),
+            ("3000us", 3),
+            ("1e3", 1_000_000),
         ] {
             let expected = Duration::from_millis(milliseconds);
             assert_eq!(read(text), Some(expected), "{text}");
@@ -579,9 +570,26 @@ mod tests {
     }
 
     #[test]
+    fn each_whole_number_of_a_unit_is_exact() {
+        for (unit, milliseconds) in [
+            ("ms", 1),
+            ("s", 1_000),
+            ("m", 60_000),
+            ("h", 3_600_000),
+            ("d", 86_400_000),
+        ] {
+            for number in 1..=36_500 {
+                let expected = Duration::from_millis(number * milliseconds).as_secs_f64();
+                let text = format!("{number}{unit}");
+                assert_eq!(parse_seconds(&text), Some(expected), "{text}");
+            }
+        }
+    }
+
+    #[test]
     fn an_invalid_time_is_rejected() {
         for text in [
-            "", "s", "ms", "-1", "1 year", "1e3", "0", "0ms", "400d", "1.2.3s", "²s", "NaN", "inf",
+            "", "s", "ms", "-1", "1 year", "0", "0ms", "400d", "1.2.3s", "²s", "NaN", "inf",
         ] {
             assert_eq!(read(text), None, "{text}");
         }

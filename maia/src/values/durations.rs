@@ -7,7 +7,8 @@ use std::fmt;
 use std::time::Duration;
 
 /// The units with their nanoseconds, the longest first.
-const UNITS: [(&str, u64); 6] = [
+const UNITS: [(&str, u64); 7] = [
+    ("d", 86_400_000_000_000),
     ("h", 3_600_000_000_000),
     ("m", 60_000_000_000),
     ("s", 1_000_000_000),
@@ -18,11 +19,12 @@ const UNITS: [(&str, u64); 6] = [
 
 const EXPECTED: &str = "a duration such as 500ms, 1.5s, 2m or 24h, or a number of seconds";
 
-/// Writes a whole number of the longest unit that fits.
+/// Writes a whole number of the longest unit that fits, up to hours: a day is `24h`.
 pub(crate) fn serialize<S: Serializer>(time: &Duration, output: S) -> Result<S::Ok, S::Error> {
     let nanos = time.as_nanos();
     let mut units = UNITS
         .into_iter()
+        .filter(|(unit, _)| *unit != "d")
         .map(|(unit, size)| (unit, u128::from(size)));
     let fitting = units.find(|(_, size)| nanos >= *size && nanos % size == 0);
     let (unit, size) = fitting.unwrap_or(("s", 1));
@@ -73,7 +75,8 @@ fn unexpected<E: Error>(found: &dyn fmt::Display) -> E {
     E::custom(format_args!("expected {EXPECTED}, found {found}"))
 }
 
-fn parse(text: &str) -> Option<Duration> {
+/// Reads a number of seconds, or a number with a unit, such as `200ms`, `1.5h` or `1d`. `None` for any other text.
+pub fn parse(text: &str) -> Option<Duration> {
     let text = text.trim();
     let number = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = match &text[number.len()..] {

@@ -77,7 +77,7 @@ fn settings_are_read_with_units_and_defaults() {
     let file = json!({
         "mesh": "old,new", "seeds": ["10.0.0.1:9000", "http://billing:9000"], "expected_nodes": 3,
         "gossip_interval": "200ms", "failure_timeout": "1.1s", "dead_timeout": 12, "exchange_timeout": 0.3,
-        "forget_after": "5 m", "stable_after": "0", "limits": {"remember_for": "48h"},
+        "forget_after": "5 m", "stable_after": "0", "limits": {"remember_for": "2d"},
     });
     let expected = Config {
         mesh: "old,new".parse().expect("two names"),
@@ -98,6 +98,7 @@ fn settings_are_read_with_units_and_defaults() {
 
     let written = to_value(&expected).expect("it is JSON");
     assert_eq!(written["failure_timeout"], "1100ms");
+    assert_eq!(written["limits"]["remember_for"], "48h");
     assert_eq!(
         from_value::<Config>(written).expect("it is valid"),
         expected
