@@ -1,21 +1,22 @@
 //! Tables for spreadsheets, as RFC 4180 describes them, with the line breaks of Unix.
 
+use csv::WriterBuilder;
+
 /// What a formula begins with.
 const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
-/// Adds a line with these fields.
-pub fn add_line(table: &mut String, fields: &[String]) {
-    let fields: Vec<String> = fields.iter().map(|text| field(text)).collect();
-    table.push_str(&fields.join(","));
-    table.push('\n');
-}
-
-fn field(text: &str) -> String {
-    let safe = as_text(text);
-    match safe.contains([',', ';', '"', '\n', '\r']) {
-        true => format!("\"{}\"", safe.replace('"', "\"\"")),
-        false => safe,
+/// Returns a table with these lines, in which no field is a formula.
+pub fn to_csv<const N: usize>(lines: &[[String; N]]) -> String {
+    // The writer quotes each field that contains the sign for comments. LibreOffice also splits a line at unquoted semicolons.
+    let mut writer = WriterBuilder::new()
+        .comment(Some(b';'))
+        .from_writer(Vec::new());
+    for line in lines {
+        let written = writer.write_record(line.iter().map(|field| as_text(field)));
+        written.expect("all lines have the same length");
     }
+    let table = writer.into_inner().expect("it writes to memory");
+    String::from_utf8(table).expect("all fields are text")
 }
 
 /// Whether a spreadsheet program would run a cell with this text. A plain number is no formula.
@@ -56,6 +57,8 @@ mod tests {
             ("qwen3-coder:30b", "qwen3-coder:30b"),
             ("a, b", "\"a, b\""),
             ("an \"a\"", "\"an \"\"a\"\"\""),
+            ("a;b", "\"a;b\""),
+            ("a\rb", "\"a\rb\""),
             ("=1+1", "'=1+1"),
             (" \t@SUM(A1)", " \t'@SUM(A1)"),
             ("＝1", "'＝1"),
@@ -63,7 +66,8 @@ mod tests {
             ("x\"=1", "\"x\"\"'=1\""),
             ("x\n-1", "\"x\n'-1\""),
         ] {
-            assert_eq!(field(text), expected);
+            let table = to_csv(&[[text.to_owned(), "1".to_owned()]]);
+            assert_eq!(table, format!("{expected},1\n"));
         }
     }
 }

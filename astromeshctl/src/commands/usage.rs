@@ -7,7 +7,7 @@ use crate::terminal::terminal_width;
 use crate::terminal::text::{WARNING, styled};
 use anstyle::Style;
 use argh::{ArgsInfo, FromArgs};
-use astromesh_client::spreadsheet::add_line;
+use astromesh_client::spreadsheet::to_csv;
 use astromesh_core::api::{UsageList, UsageRow, grouped};
 use astromesh_core::text::one_line;
 use jiff::Timestamp;
@@ -76,15 +76,14 @@ fn spreadsheet(usage: &UsageList) -> String {
         "completion_tokens",
         "server_seconds",
     ];
-    let mut table = String::new();
-    add_line(&mut table, &names.map(str::to_owned));
+    let mut lines = vec![names.map(str::to_owned)];
     for node in &usage.nodes {
         for row in node.rows.iter().filter(|row| row.requests > 0) {
             let date = match row.month {
                 true => row.day.get(..7).unwrap_or(&row.day),
                 false => &row.day,
             };
-            let fields = [
+            lines.push([
                 one_line(date),
                 one_line(&node.node),
                 one_line(&row.client),
@@ -93,11 +92,10 @@ fn spreadsheet(usage: &UsageList) -> String {
                 row.prompt_tokens.to_string(),
                 row.completion_tokens.to_string(),
                 format!("{:.0}", row.server_seconds),
-            ];
-            add_line(&mut table, &fields);
+            ]);
         }
     }
-    table
+    to_csv(&lines)
 }
 
 fn table(totals: &[UsageRow]) -> String {
