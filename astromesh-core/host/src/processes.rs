@@ -1,43 +1,36 @@
-//! The processes of this machine, as `ps` or `tasklist` lists them.
+//! The processes of this machine.
 
+use std::ffi::OsStr;
 use std::path::Path;
-use std::process::Command;
+use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 
-/// Whether a program with this name runs. Blocks until the system has listed its processes.
+/// Whether a program with this name runs, with or without its folder and `.exe`. Blocks until the system has listed its processes.
 ///
 /// # Errors
-/// If the program that lists them cannot be started.
+/// If the system does not list them.
 pub fn is_running(program: &str) -> Result<bool, String> {
-    let mut list = match cfg!(windows) {
-        true => Command::new("tasklist"),
-        false => Command::new("ps"),
-    };
-    match cfg!(windows) {
-        true => list.args(["/fo", "csv", "/nh"]),
-        false => list.args(["-A", "-o", "comm="]),
-    };
-    let list = list.output().map_err(|error| {
-        format!("the system does not say which programs run: {error} (ps is in the package procps)")
-    })?;
-    Ok(is_listed(program, &String::from_utf8_lossy(&list.stdout)))
+    let mut system = System::new()
+        .map_err(|error| format!("the system does not say which programs run: {error}"))?;
+    // On Linux, threads have names of their own.
+    let only_names = ProcessRefreshKind::nothing().without_tasks();
+    system.refresh_processes_specifics(ProcessesToUpdate::All, true, only_names);
+    Ok(system.processes().values().any(|process| {
+        process.status() != ProcessStatus::Zombie && is_same(program, process.name())
+    }))
 }
 
-/// Whether a list of programs has this one, with or without its folder and `.exe`.
-fn is_listed(program: &str, list: &str) -> bool {
+/// Whether a process with this name belongs to the program.
+fn is_same(program: &str, process: &OsStr) -> bool {
     // Linux shows 15 letters of a name.
     const MAX_LETTERS: usize = 15;
-    let name = |text: &str| {
+    let name = |text: &OsStr| {
         let file = Path::new(text).file_name().unwrap_or_default();
         let file = file.to_string_lossy().to_lowercase();
         let file = file.strip_suffix(".exe").unwrap_or(&file);
         file.chars().take(MAX_LETTERS).collect::<String>()
     };
-    let wanted = name(program);
-    let listed = list.lines().map(|line| match line.strip_prefix('"') {
-        Some(line) => line.split('"').next().unwrap_or_default(),
-        None => line.trim(),
-    });
-    !wanted.is_empty() && listed.into_iter().any(|line| name(line) == wanted)
+    let wanted = name(program.as_ref());
+    !wanted.is_empty() && name(process) == wanted
 }
 
 #[cfg(test)]
@@ -45,22 +38,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_found_in_the_list_of_each_system() {
-        let linux = "systemd\nsteam\ngnome-terminal-\n";
-        let mac = "/sbin/launchd\n/Applications/Steam.app/Contents/MacOS/steam_osx\n";
-        let windows = "\"System\",\"4\"\r\n\"steam.exe\",\"812\",\"Console\"\r\n";
-        for (program, list, expected) in [
-            ("steam", linux, true),
-            ("Steam", linux, true),
-            ("gnome-terminal-server", linux, true),
-            ("team", linux, false),
-            ("", linux, false),
-            ("steam_osx", mac, true),
-            ("steam", windows, true),
-            ("steam.exe", windows, true),
-            ("812", windows, false),
+    fn a_program_is_found_by_its_name_on_each_system() {
+        for (program, process, expected) in [
+            ("steam", "steam", true),
+            ("Steam", "steam", true),
+            ("/usr/games/steam", "steam", true),
+            ("gnome-terminal-server", "gnome-terminal-", true),
+            ("team", "steam", false),
+            ("", "", false),
+            ("steam", "steam.exe", true),
+            ("steam.exe", "Steam.exe", true),
         ] {
-            assert_eq!(is_listed(program, list), expected, "{program}");
+            assert_eq!(is_same(program, process.as_ref()), expected, "{program}");
         }
+    }
+
+    #[test]
+    fn this_program_runs_and_its_thread_is_no_program() {
+        let own = std::env::current_exe().expect("a test is a program");
+        assert_eq!(is_running(&own.to_string_lossy()), Ok(true));
+        let thread = std::thread::Builder::new().name("only-a-thread".to_owned());
+        let thread = thread.spawn(|| is_running("only-a-thread"));
+        let found = thread.expect("it starts").join().expect("it ends");
+        assert_eq!(found, Ok(false));
     }
 }
