@@ -2,7 +2,7 @@
 
 use super::states::AttemptOutcome;
 use super::{ServiceKind, is_same_model};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/mesh/requests`: the waiting, running and recent requests of all nodes.
@@ -290,13 +290,9 @@ impl RequestFilter {
     /// Names a parameter that is unknown, or whose value is wrong.
     pub fn parse(query: &str) -> Result<Self, String> {
         let mut filter = Self::default();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let value = percent_decode_str(&value.replace('+', " "))
-                .decode_utf8_lossy()
-                .into_owned();
+        for (name, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
             let expected = |what: &str| format!("{name}: expected {what}");
-            match name {
+            match name.as_str() {
                 "id" => filter.id = Some(value),
                 "name" => filter.name = Some(value),
                 "client" => filter.client = Some(value),

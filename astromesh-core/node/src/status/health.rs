@@ -230,8 +230,8 @@ pub(crate) async fn status(call: Call<'_>) -> HandlerResult {
 
 /// Generated clients cannot send a parameter without a value, so `recent=true` counts too.
 fn wants_recent(query: Option<&str>) -> bool {
-    let mut parameters = query.unwrap_or_default().split('&');
-    parameters.any(|parameter| matches!(parameter, "recent" | "recent=" | "recent=true"))
+    form_urlencoded::parse(query.unwrap_or_default().as_bytes())
+        .any(|(name, value)| name == "recent" && matches!(&*value, "" | "true"))
 }
 
 /// This node with the model servers that the client may use, the mesh as it sees it, and all problems. Also returns the health behind these.

@@ -3,7 +3,7 @@
 //! Links have only a query, so they also work behind a proxy that adds a prefix to the path.
 
 use astromesh_core::api::{RequestFilter, ServiceKind};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The characters that are percent-encoded in a link.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
@@ -52,11 +52,8 @@ impl Address {
     /// Reads a query. Other parameters are ignored, as are unknown views.
     pub(super) fn parse(query: &str) -> Self {
         let mut address = Self::default();
-        for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
-            // A form sends a space as a plus.
-            let value = value.replace('+', " ");
-            let value = percent_decode_str(&value).decode_utf8_lossy().into_owned();
-            match (name, value.as_str()) {
+        for (name, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
+            match (name.as_str(), value.as_str()) {
                 ("filter", _) => address.filter = Filter::new(value),
                 ("view", "nodes") => address.view = View::Nodes,
                 ("view", "agents") => address.view = View::Services(ServiceKind::Agent),
