@@ -22,7 +22,7 @@ pub struct RequestList {
 pub struct MissingNode {
     /// Its name.
     pub node: String,
-    /// Why, such as `has an earlier release`.
+    /// Why, such as `does not know this request`.
     pub reason: String,
 }
 
