@@ -75,7 +75,7 @@ limits! {
     inference_answer_bytes: usize = 8 * MIB;
     /// Open connections. Above it, an idle one is closed.
     connections: usize = 4_096;
-    /// Sessions in the memory of the node. Above it, the least recently used one is removed.
+    /// Sessions in the memory of the node. Above it, single runs are removed first, then the least recently used session.
     sessions: usize = 4_096;
     /// Messages in the history of a session. Above it, its oldest turns are removed.
     session_messages: usize = 100;
