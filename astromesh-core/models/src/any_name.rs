@@ -23,7 +23,7 @@ impl Models {
         }
     }
 
-    /// What clients are told if another node has or had a model that `llama` lacks.
+    /// The error for clients if another node has or had a model that `llama` lacks.
     fn advice_beside_other_nodes(&self, llama: &ModelServer) -> Option<String> {
         let others = self.router.inventory.others();
         let has_other = |node: &NodeServers| {

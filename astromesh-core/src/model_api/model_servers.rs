@@ -203,7 +203,7 @@ pub static PRODUCTS: [Product; 9] = [
         ..OTHER
     },
     // `internal/server/api.go` in mostlygeek/llama-swap. Any kind of server may be behind it, and its `/props` loads the model that is
-    // named. Its port is that of LocalAI.
+    // named. LocalAI has the same port.
     Product {
         name: "llama-swap",
         owners: &["llama-swap"],

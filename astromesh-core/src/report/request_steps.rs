@@ -62,7 +62,7 @@ pub fn place(request: &RequestRecord) -> Option<String> {
     last_attempt(request).map(RequestAttempt::place)
 }
 
-/// The last attempt that may have reached a model server or an agent. If none has, the last one that was not declined.
+/// The last attempt that may have reached a model server or an agent. If none has, the last attempt that was not declined.
 pub fn last_attempt(request: &RequestRecord) -> Option<&RequestAttempt> {
     use AttemptOutcome::{NotSent, Rejected, SlowConnection, Unavailable};
     let may_have_reached_replica = |attempt: &&RequestAttempt| {

@@ -108,7 +108,7 @@ impl Node {
     }
 }
 
-/// A text that is longer than a page, and in each part of which a search finds its session.
+/// A text that is longer than a page. It repeats its mark, so that a search finds each remaining part.
 fn text(session: &str, number: usize) -> String {
     format!("{number}{}", mark(session, number).repeat(8))
 }

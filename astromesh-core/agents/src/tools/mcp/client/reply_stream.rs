@@ -25,7 +25,7 @@ const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 /// A server that asks for a pause of zero would otherwise keep this node busy.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 
-/// After so many failed polls in a row the server has probably crashed, and the model need not wait for the timeout of the call.
+/// After this many failed polls in a row the server has probably crashed, and the model need not wait for the timeout of the call.
 const MAX_FAILED_POLLS: u32 = 3;
 
 /// The stream of one request. It has no timeout: the caller's timeout covers all connections.
