@@ -1,7 +1,7 @@
 //! The ways in which clients ask for a run. Each one translates its request, and the outcome.
 
 mod background;
-pub(crate) mod channel;
+mod channel;
 mod chat;
 mod mcp;
 pub(crate) mod run;

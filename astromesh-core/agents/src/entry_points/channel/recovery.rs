@@ -3,18 +3,15 @@
 //! Nothing says how far their runs have come, so each is treated like a background run whose node is gone: it is resumed or repeated if
 //! that is safe, and otherwise the callback gets an error.
 
-use crate::channels::OpenChannel;
+use crate::Agents;
 use crate::channels::message::Message;
-use crate::channels::message_order::Ticket;
-use crate::channels::spool::Entry;
+use crate::channels::{LeftMessage, OpenChannel};
 use crate::entry_points::channel::delivery::{ORDER_WAIT, failure};
 use crate::run::error::RunError;
 use crate::run::outcome::RunOutcome;
-use crate::{Agents, agent_name};
 use astromesh_core::clock;
 use hyper::{Method, Request, StatusCode};
 use maia::store::blocking;
-use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -28,65 +25,22 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often it looks for one, and how often the spool tries a disk again that has failed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A message of an earlier process, with its place in its conversation.
-#[derive(Debug)]
-pub(crate) struct LeftMessage {
-    entry: Entry,
-    channel: Arc<OpenChannel>,
-    ticket: Option<Ticket>,
-}
-
 impl Agents {
-    /// Opens the spool, if this process has the lock of its folder. New messages wait for the ones in it from then on. It blocks.
-    pub(crate) fn open_spool(&self) {
-        let (channels, spool) = (&self.channels, &self.channels.spool);
-        let Some(folder) = self.session_file.folder() else {
-            return;
-        };
-        for entry in spool.open(folder) {
-            let Message {
-                channel: name,
-                id,
-                run,
-                ..
-            } = &*entry.message;
-            let Some(channel) = agent_name(name).and_then(|name| channels.get(&name)) else {
-                log::warn!(
-                    "the message {id:?} stays unanswered: this node no longer has the channel {name:?}"
-                );
-                spool.remove(&entry.message);
-                continue;
-            };
-            // The service sends it again if the acknowledgement has not arrived.
-            channels.is_new(&channel.name, id);
-            let session = run.session_id.as_deref();
-            let ticket = session.and_then(|session| channels.order.enqueue(&channel.name, session));
-            self.left_messages.lock().push(LeftMessage {
-                entry,
-                channel,
-                ticket,
-            });
-        }
-        let sessions = &self.hosted.memory.replicated;
-        sessions.read_tombstones(|all| spool.remove_deleted(all));
-    }
-
     /// Answers the messages of earlier processes, and keeps the files of the spool up to date. Runs until it is dropped.
-    pub(crate) async fn keep_spool(self: &Arc<Self>) {
+    pub async fn keep_messages(self: Arc<Self>) {
         let spool = &self.channels.spool;
         loop {
             // The process before this one has ended.
             if !spool.is_open() && self.session_file.folder().is_some() {
-                let agents = Arc::clone(self);
+                let agents = Arc::clone(&self);
                 let opened = blocking(move || {
                     agents.open_spool();
                     Ok(())
                 });
                 drop(opened.await);
             }
-            let left = mem::take(&mut *self.left_messages.lock());
-            for message in left {
-                tokio::spawn(Arc::clone(self).answer_left_message(message));
+            for message in self.channels.take_left_messages() {
+                tokio::spawn(Arc::clone(&self).answer_left_message(message));
             }
             spool.catch_up().await;
             self.context.node.ticker.tick(INTERVAL).await;
