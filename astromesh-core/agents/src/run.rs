@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// Marks the run of a chat. It has a hash of the client and of the `user` of the request.
 pub(crate) const CHAT_USER: HeaderName = HeaderName::from_static("x-astromesh-chat-user");
 
-/// Marks a request whose client is connected to this node, so no other node would resume the run.
+/// Marks a request whose client is connected to this node, or is one of its channels. No other node would resume the run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalClient;
 

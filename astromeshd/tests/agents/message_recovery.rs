@@ -22,12 +22,14 @@ struct Process {
     callback: MockServer,
 }
 
-/// What never responds.
+/// What does not respond.
 #[derive(Clone, Copy, PartialEq)]
 enum Hangs {
     Nothing,
     Agents,
     Callback,
+    /// The model server is off.
+    NoServer,
 }
 
 /// All questions that a model gets.
@@ -51,13 +53,19 @@ impl Process {
         let url = callback.url("/");
         let channel = format!("secret_env: SECRET, callback: {{url: '{url}', allow: [127.0.0.1]}}");
         let node = TestNode::new("desk")
-            .model_server(&agents)
             .channels(&format!("chat: {{agent: ana, {channel}}}"))
             .channels(&format!("orders: {{agent: buyer, {channel}}}"))
             .agent("ana", WITH_MODEL)
             .agent("buyer", &http_agent(&agents, "/buy", ""))
             .variable("SECRET", SECRET)
             .home(&home);
+        let node = match hangs {
+            Hangs::NoServer => node.provider(&format!(
+                "{{name: p, base_url: 'http://{}/v1'}}",
+                lab::free_address()
+            )),
+            _ => node.model_server(&agents),
+        };
         let node = if has_mesh { node.mesh(STEADY) } else { node };
         Self {
             node: node.start().await,
@@ -168,6 +176,18 @@ async fn a_message_that_two_processes_have_not_survived_gets_an_error() {
         answers(&third.deliveries(2, "chat").await),
         ["error", "harmless"]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_outlasts_a_stop_while_its_model_server_is_off() {
+    let first = Process::start(TempDir::new().unwrap(), false, Hangs::Agents).await;
+    first.send("chat", "Friday").await;
+    let Process { node, home, .. } =
+        Process::start(first.kill().await, false, Hangs::NoServer).await;
+    sleep(Duration::from_secs(5)).await;
+    node.stop().await;
+    let third = Process::start(home, false, Hangs::Nothing).await;
+    assert_eq!(answers(&third.deliveries(1, "chat").await), ["Friday"]);
 }
 
 #[tokio::test(start_paused = true)]

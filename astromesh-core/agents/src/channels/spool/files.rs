@@ -1,4 +1,4 @@
-//! The files of the spool: `message-NUMBER-RUN.json`, or `message-NUMBER-RUN.resumed.json` once a second process runs the message.
+//! The files of the spool: `message-NUMBER-RUN.json`, or `message-NUMBER-RUN.resumed.json` while a second process runs the message.
 //!
 //! A file is written once, before its message is acknowledged. So a file that a crash has left incomplete is simply removed. All
 //! functions block.
@@ -155,7 +155,7 @@ impl MessageFiles {
     fn write_entry(&self, state: &mut State, entry: &Entry) -> io::Result<()> {
         let (name, run_id) = (entry.file_name(), &entry.message.run_id);
         if let Some(file) = state.files.get_mut(run_id) {
-            if entry.is_resumed && !file.name.ends_with(RESUMED_ENDING) {
+            if entry.is_resumed != file.name.ends_with(RESUMED_ENDING) {
                 self.folder.rename(&file.name, &name)?;
                 (file.name, state.has_unsynced_names) = (name, true);
             }

@@ -4,7 +4,9 @@ use super::*;
 use crate::disk::simulation::{Fault, Files, SimulatedFolder, has_text};
 use astromesh_core::api::RunRequest;
 use astromesh_core::deletion::tombstones::DataId;
+use futures_util::FutureExt;
 use maia::Rng;
+use maia::store::Operation;
 use wait::search_size;
 
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +100,7 @@ async fn run(fault: Fault) -> (SimulatedFolder, Vec<KnownMessage>) {
                     known.push(new);
                 }
             }
-            Resume(number) => spool.mark_resumed(&known[number].message),
+            Resume(number) => spool.set_resumed(&known[number].message, true),
             Answer(number) => {
                 known[number].released = Some(folder.time());
                 spool.remove(&known[number].message);
@@ -187,4 +189,27 @@ async fn an_acknowledged_message_is_found_until_it_is_answered_or_deleted() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frozen_disk_delays_one_acknowledgement_by_the_timeout() {
+    let folder = SimulatedFolder::new(Files::new(), Fault::None);
+    let ((spool, _), (thaw, frozen)) = (start(&folder), std::sync::mpsc::channel::<()>());
+    folder.before_next(Operation::Write, move || assert!(frozen.recv().is_err()));
+    spool.add(&message(0).message);
+    let mut first = std::pin::pin!(spool.commit());
+    assert_eq!((&mut first).now_or_never(), None);
+    tokio::time::advance(WRITE_TIMEOUT).await;
+    first.await;
+    spool.add(&message(1).message);
+    assert_eq!(spool.commit().now_or_never(), Some(()));
+    assert!(spool.warning().is_some());
+
+    drop(thaw);
+    wait::eventually("the warning ends", async || {
+        spool.catch_up().await;
+        spool.warning().is_none()
+    })
+    .await;
+    assert_eq!(start(&folder).1.len(), 2);
 }

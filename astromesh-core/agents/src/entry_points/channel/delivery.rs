@@ -4,6 +4,7 @@ use crate::Agents;
 use crate::channels::OpenChannel;
 use crate::channels::message::{Message, run_headers};
 use crate::channels::message_order::Ticket;
+use crate::run::LocalClient;
 use crate::run::error::RunError;
 use crate::run::outcome::RunOutcome;
 use crate::run::reader::RunReader;
@@ -91,7 +92,9 @@ impl Agents {
             if let Some(ticket) = &ticket {
                 ticket.wait(ORDER_WAIT).await;
             }
-            let request = channel.request(head, &message.run);
+            let mut request = channel.request(head, &message.run);
+            // No other node knows of the message, so a run on this node need not wait for copies of its log at each tool call.
+            request.extensions_mut().insert(LocalClient);
             let outcome = agents.run_spooled(&channel, &message, false, request).await;
             agents
                 .send_answer(&channel, &message, outcome, ticket)

@@ -83,8 +83,8 @@ impl Agents {
                 return None;
             }
             // Nothing says whether an unknown agent may be run twice.
-            if self.is_known(&channel.settings.agent) {
-                spool.mark_resumed(message);
+            if self.is_known(&channel.settings.agent) || !spool.contains(message) {
+                spool.set_resumed(message, true);
                 spool.commit().await;
                 let (mut head, ()) = Request::new(()).into_parts();
                 (head.method, head.headers) = (Method::POST, message.header_map());
@@ -93,6 +93,9 @@ impl Agents {
                 if outcome.status != StatusCode::SERVICE_UNAVAILABLE || outcome.forbids_retry() {
                     return Some(outcome);
                 }
+                // Nothing has run.
+                spool.set_resumed(message, false);
+                spool.commit().await;
             }
             sleep(INTERVAL).await;
         }

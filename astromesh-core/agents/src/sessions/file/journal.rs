@@ -9,15 +9,20 @@ use crate::sessions::file::format::{self, Contents, Line, Place};
 use crate::sessions::replicated_store::{ReplicatedStore, last_deleted};
 use crate::sessions::table::Session;
 use crate::sessions::turn_list::{TurnId, TurnList};
+use astromesh_core::clock;
 use astromesh_core::deletion::spare_space;
 use astromesh_core::deletion::tombstones::Tombstones;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use std::{io, mem};
 
 /// A file is compacted when more than this, and more than half of it, is wasted.
 const MIN_WASTE_BYTES: u64 = 1 << 20;
+
+/// It is also compacted if the clock is set by more than this. The times in its lines would let sessions expire early or late.
+const MAX_CLOCK_CHANGE: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(super) struct Journal {
@@ -41,6 +46,8 @@ pub(super) struct Journal {
     is_cut_off: bool,
     has_unsynced_lines: bool,
     has_unsynced_name: bool,
+    /// When this process began to use the file, by the monotonic clock and in Unix time.
+    opened: (Instant, Duration),
 }
 
 #[derive(Debug)]
@@ -125,6 +132,7 @@ impl Journal {
             // An earlier process may have been killed before it could sync.
             has_unsynced_lines: true,
             has_unsynced_name: true,
+            opened: (Instant::now(), clock::unix_time()),
         }
     }
 
@@ -137,7 +145,9 @@ impl Journal {
     }
 
     pub(super) fn needs_compaction(&self) -> bool {
+        let expected_time = self.opened.1 + self.opened.0.elapsed();
         self.wasted_bytes > MIN_WASTE_BYTES.max(self.length / 2)
+            || clock::unix_time().abs_diff(expected_time) > MAX_CLOCK_CHANGE
     }
 
     /// Fails if another program has removed the file or changed its length.
@@ -339,4 +349,22 @@ impl Journal {
 
 fn bytes(places: &[Place]) -> u64 {
     places.iter().map(|place| place.end - place.start).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::simulation::{Fault, Files, SimulatedFolder};
+
+    #[test]
+    fn the_file_is_written_again_when_the_clock_was_set() {
+        let folder = SimulatedFolder::new(Files::new(), Fault::None).shared();
+        let mut journal =
+            Journal::create(&folder, "a", Tombstones::default()).expect("it has room");
+        let (now, day) = (clock::unix_time(), Duration::from_secs(86_400));
+        for (opened, is_due) in [(now, false), (now - day, true), (now + day, true)] {
+            journal.opened.1 = opened;
+            assert_eq!(journal.needs_compaction(), is_due);
+        }
+    }
 }

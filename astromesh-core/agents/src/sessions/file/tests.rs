@@ -10,6 +10,7 @@ use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::config::settings::{Environment, Flags};
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::text::text_file;
+use futures_util::FutureExt;
 use maia::store::Operation;
 use std::fs;
 use std::sync::mpsc;

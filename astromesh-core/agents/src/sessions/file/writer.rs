@@ -186,7 +186,7 @@ impl Writer {
         }
     }
 
-    /// Whether the file is unusable or mostly erased, and no compaction has failed a moment ago.
+    /// Whether the file is unusable, mostly erased or has wrong times, and no compaction has failed a moment ago.
     pub(super) fn is_compaction_due(&self) -> bool {
         let is_needed = (self.journal.lock().as_ref()).is_none_or(Journal::needs_compaction);
         let failure = &mut self.failures.lock().compaction;
