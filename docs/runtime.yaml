@@ -268,7 +268,7 @@ spec:
     node_idle_timeout: 660s
     # Time for the whole response of another node.
     node_answer_timeout: 1h
-    # Sessions in the memory of the node. Above it, the least recently used one is removed.
+    # Sessions in the memory of the node. Above it, single runs are removed first, then the least recently used session.
     sessions: 4096
     # Bytes of all sessions in the memory of the node, and the same again for the logs of runs.
     all_sessions_bytes: 67108864
