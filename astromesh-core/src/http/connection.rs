@@ -1,8 +1,22 @@
 //! An HTTP/1.1 connection to a server: sends a request and reads its response. (RFC 9112.)
 //!
-//! hyper's client would do the same, but it passes each part of a message to another task or through a channel. For a gateway
-//! this is a sixth of the instructions of a request, and a quarter of its cache misses. Here the task that needs the response reads it, and an
-//! idle connection has no buffers.
+//! hyper's client would do the same, but it passes each part of a message through a channel. Here the task that needs the response reads it,
+//! and an idle connection has no buffers. This code is worth keeping if it saves a tenth of a node's processor time for some kind of request.
+//!
+//! The table shows how much processor time it saves against `hyper::client::conn::http1` under the same pool. Only the streams of a gateway
+//! reach a tenth against both ways to use hyper, and narrowly.
+//!
+//! | hyper's connection is polled by | measured at | short chat | stream of 200 tokens |
+//! |---|---|---|---|
+//! | a task of its own | a gateway | 7 % | 11 % (10 to 14) |
+//! | | the node of the server | -2 % | 8 % (7 to 9) |
+//! | the task of the request | a gateway | 10 % | 16 % (14 to 17) |
+//! | | the node of the server | 3 % | 11 % (10 to 12) |
+//!
+//! Method: one release build chooses the client by a variable. A node of each kind forwards to mock servers, for 8 clients, or for 32 streams
+//! with a token each 2 ms. The nodes take 40 or 50 turns of 0.4 s in random order, on two quiet cores of an AMD EPYC. A figure is the median of
+//! the pairs, by user and system time per request, with its 95 % interval. Two equal nodes differ by less than 1 %. For a chat with 200 kB of
+//! source code it saves nothing, by the same method on busy cores.
 
 use super::body::{Body, BoxError};
 use super::connect::ConnectError;

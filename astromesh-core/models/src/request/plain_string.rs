@@ -2,6 +2,14 @@
 //!
 //! Source code has a line break or a quote every few bytes. A parser branches at each of them, and the processor guesses most of these
 //! branches wrong. Here, whole blocks are checked without a branch, which the compiler turns into vector instructions.
+//!
+//! For a chat with 200 kB of source code, this saves 24 % of a node's processor time (quartiles: 21 and 27 %), and 11 % of its instructions,
+//! against hashing the texts that jiter decodes. If these are encoded again, so that the hashes stay the same, it saves 50 %. The time of short
+//! chats and streams does not change.
+//!
+//! Method: one release build leaves this scanner out by a variable. A node of each kind forwards the chats of 8 clients to mock servers, in 16
+//! turns of 0.3 s in random order, on two busy cores of an AMD EPYC. The figure is the median of the pairs, by user and system time per request.
+//! callgrind counts the instructions. The chat has real code, because a processor learns the branches of a repeated line.
 
 const BLOCK: usize = 32;
 
