@@ -15,8 +15,9 @@ use astromesh_core::deletion::tombstones::Tombstones;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, mem};
+use tokio::time::Instant;
 
 /// A file is compacted when more than this, and more than half of it, is wasted.
 const MIN_WASTE_BYTES: u64 = 1 << 20;
