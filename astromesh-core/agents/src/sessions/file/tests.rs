@@ -391,3 +391,26 @@ async fn after_a_stop_the_file_has_only_what_the_last_release_reads() {
     let session: SessionUpdate = serde_json::from_slice(session).expect("it is an update");
     assert_eq!(session.turns.ids().count(), 2);
 }
+
+/// The session in memory no longer names the client, and the full disk has kept the line from being replaced.
+#[tokio::test]
+async fn a_deletion_erases_the_turns_that_only_the_file_still_has() {
+    let folder = SimulatedFolder::new(Files::new(), Fault::None);
+    let limits = HttpLimits {
+        session_messages: 1,
+        ..HttpLimits::default()
+    };
+    let node = start_in(&folder, &limits);
+    add_turn(&node, "s", "my diagnosis").await;
+    folder.set_fault(Fault::FullFrom(0));
+    let (key, turn) = (SessionKey::of_client("s"), vec![HistoryMessage::new(&"hi")]);
+    node.sessions.push(&key, &"ben".into(), turn, None, None);
+    node.save().await.expect("nothing is deleted");
+    assert!(has_text(&folder.files(), "my diagnosis"));
+
+    let tombstone = Tombstones::default().next(DataId::of_client(&"eve".into()));
+    node.sessions.add_tombstones(tombstone.clone());
+    assert_eq!(node.sessions.remove_deleted(&tombstone), 0);
+    node.save().await.expect("it needs no room");
+    assert!(!has_text(&folder.files(), "my diagnosis"));
+}
