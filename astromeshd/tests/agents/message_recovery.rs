@@ -4,8 +4,9 @@ use super::channels::{SECRET, send};
 use super::protocol::{WITH_MODEL, server};
 use crate::support::agent_nodes::http_agent;
 use crate::support::{STEADY, TestNode, eventually, post};
+use astromesh_core::api::IDEMPOTENCY_KEY;
 use astromeshd::Daemon;
-use lab::servers::scripted::{MockServer, ReceivedRequest, reply, text_response};
+use lab::servers::scripted::{MockServer, ReceivedRequest, call_response, reply, text_response};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 struct Process {
     node: Daemon,
     home: TempDir,
-    /// The model of the channel `chat`, and the server of the channel `orders`.
+    /// The model, the server of the agent `buyer`, and the tool of the agent `payer`. Only the model responds.
     agents: MockServer,
     callback: MockServer,
 }
@@ -44,6 +45,9 @@ fn questions(request: &ReceivedRequest) -> Option<String> {
 impl Process {
     async fn start(home: TempDir, has_mesh: bool, hangs: Hangs) -> Self {
         let agents = server(move |request| {
+            if request.json()["tools"].is_array() {
+                return call_response(&[("pay", json!({}))]);
+            }
             text_response(&questions(request)?).filter(|_| hangs != Hangs::Agents)
         })
         .await;
@@ -52,9 +56,18 @@ impl Process {
                 .await;
         let url = callback.url("/");
         let channel = format!("secret_env: SECRET, callback: {{url: '{url}', allow: [127.0.0.1]}}");
+        let tool = format!(
+            "{{name: pay, description: pays, url: '{}'}}",
+            agents.url("/pay")
+        );
         let node = TestNode::new("desk")
             .channels(&format!("chat: {{agent: ana, {channel}}}"))
             .channels(&format!("orders: {{agent: buyer, {channel}}}"))
+            .channels(&format!("payments: {{agent: payer, {channel}}}"))
+            .agent(
+                "payer",
+                &format!("{WITH_MODEL}\n  idempotency_key: true\n  tools: [{tool}]"),
+            )
             .agent("ana", WITH_MODEL)
             .agent("buyer", &http_agent(&agents, "/buy", ""))
             .variable("SECRET", SECRET)
@@ -162,6 +175,25 @@ async fn the_next_process_answers_in_order_and_repeats_no_run_that_may_have_acte
         let third = Process::start(second.kill().await, has_mesh, Hangs::Nothing).await;
         third.deliveries(0, "chat").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tool_that_recognises_keys_gets_the_same_key_from_the_next_process() {
+    let key_of_call = async |process: &Process| {
+        let call = || {
+            process
+                .agents
+                .requests()
+                .into_iter()
+                .find(|it| it.path == "/pay")
+        };
+        eventually("the tool is called", call).await.headers[IDEMPOTENCY_KEY].clone()
+    };
+    let first = Process::start(TempDir::new().unwrap(), true, Hangs::Nothing).await;
+    first.send("payments", "the lamp").await;
+    let key = key_of_call(&first).await;
+    let second = Process::start(first.kill().await, true, Hangs::Nothing).await;
+    assert_eq!(key_of_call(&second).await, key);
 }
 
 #[tokio::test(start_paused = true)]
