@@ -14,8 +14,8 @@ fn daemon(status: &SystemStatus) -> FakeDaemon {
     })
 }
 
-/// The gateway, and the member `attic` with this role and version.
-fn mesh_with(role: Option<&str>, version: Option<&str>) -> FakeDaemon {
+/// The gateway, and the member `attic` with this role, version and service.
+fn mesh_with(role: Option<&str>, version: Option<&str>, service: &str) -> FakeDaemon {
     // `doctor` calls each member, and nothing listens here.
     let url = format!("http://{}", lab::free_address());
     let gateway = MemberStatus {
@@ -26,6 +26,7 @@ fn mesh_with(role: Option<&str>, version: Option<&str>) -> FakeDaemon {
     let attic = MemberStatus {
         role: role.map(str::to_owned),
         version: version.map(str::to_owned),
+        services: vec![service.to_owned()],
         url,
         ..member("attic")
     };
@@ -42,7 +43,7 @@ fn advice(name: &str, version: &str) -> String {
 fn a_member_before_0_1_12_is_named_by_the_check_and_by_doctor() {
     for version in ["0.0.99", "0.1.2", "0.1.9", "0.1.11"] {
         let (daemon, advice) = (
-            mesh_with(Some("worker"), Some(version)),
+            mesh_with(Some("worker"), Some(version), "agents"),
             advice("attic", version),
         );
         let check = daemon.run_cli("mesh status --check");
@@ -58,15 +59,16 @@ fn a_member_before_0_1_12_is_named_by_the_check_and_by_doctor() {
 
 #[test]
 fn later_releases_and_other_programs_pass() {
-    for (role, version) in [
-        (Some("worker"), Some("0.1.12")),
-        (Some("worker"), Some("0.1.100")),
-        (Some("worker"), Some("1.0.0")),
-        // A program that embeds the library, and a 0.40 node.
-        (None, Some("0.1.0")),
-        (None, None),
+    for (role, version, service) in [
+        (Some("worker"), Some("0.1.12"), "agents"),
+        (Some("worker"), Some("0.1.100"), "agents"),
+        (Some("worker"), Some("1.0.0"), "agents"),
+        // Programs that embed the library, and a 0.40 node.
+        (None, Some("0.1.0"), "api"),
+        (Some("worker"), Some("0.1.0"), "orders"),
+        (None, None, "agents"),
     ] {
-        let daemon = mesh_with(role, version);
+        let daemon = mesh_with(role, version, service);
         let check = daemon.run_cli("mesh status --check");
         assert_eq!(check.code, 0, "{version:?}: {check:?}");
         let doctor = daemon.run_cli("doctor");

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::path::Path;
-use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
+use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 
 /// Whether a program with this name runs, with or without its folder and `.exe`. Blocks until the system has listed its processes.
 ///
@@ -14,9 +14,9 @@ pub fn is_running(program: &str) -> Result<bool, String> {
     // On Linux, threads have names of their own.
     let only_names = ProcessRefreshKind::nothing().without_tasks();
     system.refresh_processes_specifics(ProcessesToUpdate::All, true, only_names);
-    Ok(system.processes().values().any(|process| {
-        process.status() != ProcessStatus::Zombie && is_same(program, process.name())
-    }))
+    // A zombie counts too: Linux reports that state for a running program whose main thread has ended.
+    let mut processes = system.processes().values();
+    Ok(processes.any(|process| is_same(program, process.name())))
 }
 
 /// Whether a process with this name belongs to the program.
