@@ -180,12 +180,9 @@ async fn the_next_process_answers_in_order_and_repeats_no_run_that_may_have_acte
 #[tokio::test(start_paused = true)]
 async fn a_tool_that_recognises_keys_gets_the_same_key_from_the_next_process() {
     let key_of_call = async |process: &Process| {
-        let call = || {
-            process
-                .agents
-                .requests()
-                .into_iter()
-                .find(|it| it.path == "/pay")
+        let call = async || {
+            let mut requests = process.agents.requests().into_iter();
+            requests.find(|it| it.path == "/pay")
         };
         eventually("the tool is called", call).await.headers[IDEMPOTENCY_KEY].clone()
     };
