@@ -9,11 +9,6 @@ part_other_systems() {
 }
 
 part_windows() {
-    local -x WINDOWS_RUST=
-    if ! rustup target add x86_64-pc-windows-gnu 2>/dev/null; then
-        # In a subshell, so that the programs for Linux keep their compiler.
-        WINDOWS_RUST=$(rust_source >&2 && dirname "$(command -v cargo)") || true
-    fi
     step 'Windows programs under Wine' optional 'Windows programs: Wine or Rust for Windows cannot be installed' tests/packaging/windows.sh
 }
 

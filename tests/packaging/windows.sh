@@ -4,8 +4,7 @@
 #
 #   tests/packaging/windows.sh [FOLDER]     FOLDER has astromeshd.exe; by default it is compiled
 #
-# As root, it installs Wine and a compiler with apt-get. Where rustup cannot add the target, WINDOWS_RUST names the `bin` folder of a Rust
-# that has the source of its standard library.
+# As root, it installs Wine and a compiler with apt-get.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/support/runner.sh
@@ -25,13 +24,7 @@ export WINEPREFIX=$scratch/wine WINEDEBUG=-all XDG_RUNTIME_DIR=$scratch
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$gcc CC_x86_64_pc_windows_gnu=$gcc AR_x86_64_pc_windows_gnu=x86_64-w64-mingw32-ar
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
 
-windows_target=target windows_cargo=(cargo)
-if [ -n "${WINDOWS_RUST:-}" ]; then
-    windows_target=target/other-systems
-    windows_cargo=(env "PATH=$WINDOWS_RUST:$PATH" "CARGO_TARGET_DIR=$windows_target" RUSTC_BOOTSTRAP=1 cargo -Zbuild-std)
-else
-    rustup target add "$system" || exit 3
-fi
+rustup target add "$system" || exit 3
 if ! type wine "$gcc" >/dev/null 2>&1; then
     apt-get install -qq -y --no-install-recommends gcc-mingw-w64-x86-64-posix wine wine64 >/dev/null || exit 3
 fi
@@ -48,7 +41,7 @@ start_model() {
 }
 
 the_command_line_works() {
-    "${windows_cargo[@]}" test --locked --workspace --target "$system" --test astromeshctl -- arguments:: exits:: key:: output::
+    cargo test --locked --workspace --target "$system" --test astromeshctl -- arguments:: exits:: key:: output::
 }
 
 a_windows_node_serves_a_model_to_a_linux_gateway() {
@@ -87,13 +80,13 @@ a_windows_node_compacts_its_sessions_and_keeps_them_through_a_kill() {
     model=$(free_port) port=$(free_port)
     python3 tests/lab/model_server.py "$model" qwen3 >/dev/null &
     children+=($!)
-    mkdir -p "$folder/agents" "$folder/state"
+    mkdir -p "$folder/agents"
     printf '%s\n' 'apiVersion: astromesh/v1' 'kind: RuntimeConfig' 'metadata: {name: desk}' 'spec:' "  api: {port: $port}" \
         '  limits: {sessions: 4}' "  providers: [{name: home, base_url: 'http://127.0.0.1:$model/v1'}]" >"$folder/runtime.yaml"
     printf '%s\n' 'apiVersion: astromesh/v1' 'kind: Agent' 'metadata: {name: helper}' 'spec: {model: {primary: {model: qwen3}}}' \
         >"$folder/agents/helper.agent.yaml"
     start() {
-        STATE_DIRECTORY="Z:$folder/state" ASTROMESH_NODE_NAME=desk wine "$programs/astromeshd.exe" --config "Z:$folder" 2>>"$folder/log" &
+        ASTROMESH_NODE_NAME=desk wine "$programs/astromeshd.exe" --config "Z:$folder" 2>>"$folder/log" &
         node=$!
         children+=("$node")
         within 60 curl -sSf "http://127.0.0.1:$port/v1/models/qwen3"
@@ -102,7 +95,7 @@ a_windows_node_compacts_its_sessions_and_keeps_them_through_a_kill() {
         curl -sSf -H 'content-type: application/json' --data-binary @- "http://127.0.0.1:$port/v1/agents/helper/run"
     }
     is_compacted() {
-        (($(stat -c %s "$folder/state/node-desk/sessions.jsonl") < 1500000))
+        (($(stat -c %s "$WINEPREFIX"/drive_c/users/*/.astromesh/node-desk/sessions.jsonl) < 1500000))
     }
     start
     run <<<'{"query":"hi","session_id":"trip"}' >/dev/null
@@ -125,11 +118,11 @@ answers() {
 }
 
 # With a test among the targets, the programs share their compiled dependencies with `cargo test`.
-build=(build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromeshctl)
-cargo "${build[@]}"
-programs=${1:-$windows_target/$system/debug}
+build=(cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromeshctl)
+"${build[@]}"
+programs=${1:-target/$system/debug}
 if [ $# -eq 0 ]; then
-    "${windows_cargo[@]}" "${build[@]}" --target "$system"
+    "${build[@]}" --target "$system"
     the_command_line_works
 fi
 a_windows_node_serves_a_model_to_a_linux_gateway
