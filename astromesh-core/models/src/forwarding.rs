@@ -10,10 +10,10 @@ mod target;
 
 use crate::answer::response_id;
 use crate::call::ModelCall;
-use crate::fit::NodeFit;
 use crate::forwarding::target::ModelTarget;
 use crate::names::NameMatch;
 use crate::request::{APPENDED_BYTES_HEADER, Wanted};
+use crate::routing::alternatives::{Except, Need};
 use crate::routing::nodes::NodeFits;
 use crate::service::LIST_TIMEOUT;
 use crate::{ApiFormat, ModelRequest, Models};
@@ -27,8 +27,7 @@ use astromesh_core::http::response::{Response, forbid_retry, header_text};
 use astromesh_core::http::unforwarded_fields::remove_fields;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_router::{
-    Job, Need, RouteOutcome, Routed, RunLimit, Session, can_take_over, is_server_error,
-    log_decision,
+    Job, Need as ListNeed, RouteOutcome, Routed, RunLimit, Session, is_server_error, log_decision,
 };
 use hyper::header::{HeaderMap, HeaderName, HeaderValue, TE};
 use hyper::{Request, StatusCode};
@@ -160,30 +159,9 @@ impl ModelCall {
 
     /// Whether a reachable server on another node than the `silent` one is ready for `request`.
     pub(crate) fn can_move(&self, request: &ModelRequest, silent: &NodeId) -> bool {
-        let models = &self.models;
-        let wanted = request.wanted();
-        let is_ready = |fit: NodeFit| fit.best.is_ready() && fit.best.name != NameMatch::Unlisted;
-        let fits = models
-            .nodes
-            .fits(&models.router.inventory.others(), &wanted);
-        let has_other = models
-            .router
-            .network
-            .nodes_with(Service::Inference)
-            .iter()
-            .any(|node| {
-                node.id() != silent
-                    && can_take_over(&node)
-                    && models
-                        .nodes
-                        .fit(&fits, node.id(), &wanted)
-                        .is_some_and(is_ready)
-            });
-        let can_move = has_other
-            || models
-                .providers_for(self.sender.is_local)
-                .fit(&wanted)
-                .is_some_and(is_ready);
+        let except = Except::Nodes(&|node| node == silent);
+        let alternatives = self.models.alternatives(self.sender.is_local);
+        let can_move = alternatives.any(&request.wanted(), NameMatch::Variant, except, Need::Any);
         if can_move {
             log_decision(
                 &self.head.headers,
@@ -294,9 +272,9 @@ impl Models {
             .best_name
             .is_some_and(|name| name != NameMatch::Unlisted);
         self.router.queries.request_servers(if is_remembered {
-            Need::Routing
+            ListNeed::Routing
         } else {
-            Need::Missing
+            ListNeed::Missing
         });
         inventory.wait(LIST_TIMEOUT).await;
         self.nodes.fits(&inventory.others(), wanted)

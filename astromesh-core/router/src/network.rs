@@ -93,7 +93,8 @@ impl Network {
         member.is_some_and(|member| member.url() != chosen.url())
     }
 
-    pub(crate) fn has_mesh(&self) -> bool {
+    /// Whether the other nodes are members, and no static peers.
+    pub fn has_mesh(&self) -> bool {
         self.context.mesh.is_some()
     }
 

@@ -23,8 +23,8 @@ const STALLED_FOR: Duration = Duration::from_secs(120);
 /// How often a request looks for another server during an outage.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Says whether another server than the provider with this name is ready for such a request, on this node or on another one.
-pub(crate) type HasOtherServer = Arc<dyn Fn(&str, &Wanted) -> bool + Send + Sync>;
+/// Says whether another server than the present one is ready for such a request, on this node or on another one.
+pub(crate) type HasOtherServer = Arc<dyn Fn(&Wanted) -> bool + Send + Sync>;
 
 impl Health {
     /// Why the server gets no such requests, if it has stalled. `can_move` says whether another server can take them.

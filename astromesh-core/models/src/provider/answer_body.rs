@@ -91,10 +91,7 @@ fn give_up(
     let (provider, wanted) = (Arc::clone(&open.provider), Arc::clone(&open.wanted));
     let (rest, has_other_server) = (open.rest.clone(), Arc::clone(&open.has_other_server));
     Box::pin(async move {
-        let can_move = || {
-            rest.as_ref()
-                .is_some_and(|rest| has_other_server(provider.name(), rest))
-        };
+        let can_move = || rest.as_ref().is_some_and(|rest| has_other_server(rest));
         tokio::select! {
             biased;
             reason = overdue(limit, &local, start) => {
