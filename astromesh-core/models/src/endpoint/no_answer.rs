@@ -33,7 +33,9 @@ pub(crate) enum NoAnswerKind {
     NotSent,
     /// This node has not asked the server, which does not offer the API.
     LacksApi,
-    /// This node has not asked the server, or has left it, because it has stalled, is lost or accepts no requests now.
+    /// This node has left the server, which answers no health checks.
+    Silent,
+    /// This node has not asked the server, or has left it before it began the work.
     Unavailable,
     /// This node has not asked the server, which has too many requests for so long.
     TooManyRequests(Duration),
@@ -76,7 +78,7 @@ impl NoAnswer {
             NoAnswerKind::Late => AttemptOutcome::Timeout,
             NoAnswerKind::NotSent => AttemptOutcome::NotSent,
             NoAnswerKind::LacksApi | NoAnswerKind::TooManyRequests(_) => AttemptOutcome::Rejected,
-            NoAnswerKind::Unavailable => AttemptOutcome::Unavailable,
+            NoAnswerKind::Silent | NoAnswerKind::Unavailable => AttemptOutcome::Unavailable,
         }
     }
 

@@ -1,8 +1,7 @@
 //! The failovers of one answer so far, and whether its text has advanced since the last one. Only then does its
 //! [ledger](astromesh_router::RunLedger) begin anew.
 
-/// If a server breaks off sooner after it has taken over, the request may be the reason.
-const MIN_PROGRESS: usize = 20;
+use crate::request::continuation::MIN_PROGRESS;
 
 pub(super) struct Failovers {
     /// With so many tokens, the text has advanced.

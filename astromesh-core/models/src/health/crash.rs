@@ -37,7 +37,7 @@ impl Health {
             // Each attempt takes as long as an answer, and a model that repeats itself ends many answers in this way.
             NoAnswerKind::Incomplete(_) => return Some(RunFailure::Crash),
             // The periodic check has just failed.
-            NoAnswerKind::Unavailable => true,
+            NoAnswerKind::Silent => true,
             NoAnswerKind::Error(reply) => {
                 let has_dead_gpu = reply.error().subject() == ErrorSubject::DeadGpu;
                 let is_down = has_dead_gpu || self.fails_check(client).await;

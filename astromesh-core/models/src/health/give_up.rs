@@ -1,4 +1,4 @@
-//! When a node gives up a request that its server has, because that server is down.
+//! When a node gives up a request to a server that seems to be down.
 //!
 //! Ending a request helps only if another server can take it over. Otherwise the client loses nothing by waiting, since the server may
 //! only be slow.
@@ -26,69 +26,56 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// Says whether another server than the present one is ready for such a request, on this node or on another one.
 pub(crate) type HasOtherServer = Arc<dyn Fn(&Wanted) -> bool + Send + Sync>;
 
+/// How far a request has come at its server.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Phase {
+    Unsent,
+    /// It was sent at this time, and has no response.
+    Sent(Instant),
+    /// Its answer has begun, and has been silent since this time.
+    Answering(Instant),
+}
+
+/// A request that waits for its server.
+#[derive(Clone, Copy)]
+pub(crate) struct Waiting<'a> {
+    /// With the server's own name of the model.
+    pub(crate) wanted: &'a Wanted,
+    pub(crate) phase: Phase,
+    /// Whether the [limits of its runs](astromesh_router::RunLedger::is_last_run) would end it if this one failed now.
+    pub(crate) is_last_run: bool,
+    /// Says whether another server can take it over.
+    pub(crate) can_move: &'a (dyn Fn() -> bool + Sync),
+}
+
+/// Why a request is given up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum GivenUp {
+    /// The server has closed its port.
+    Stopped,
+    /// It answers no health checks. That is only a guess: its machine may be swapping.
+    Silent,
+    /// Its engine hangs. This has the message for operators.
+    Stalled(String),
+}
+
 impl Health {
-    /// Why the server gets no such requests, if it has stalled. `can_move` says whether another server can take them.
-    pub(crate) fn stall(&self, wanted: &Wanted, can_move: impl Fn() -> bool) -> Option<String> {
-        stall(&self.record.outage(wanted)?, can_move)
+    /// Why the request is to end now, if it is.
+    pub(crate) fn given_up(&self, request: Waiting<'_>) -> Option<GivenUp> {
+        let outage = self.record.outage(request.wanted)?;
+        judge(&outage, request, self.answers_while_busy(), Instant::now())
     }
 
-    /// Waits until [`Self::stall`] has a reason.
-    pub(crate) async fn wait_for_stall(
-        &self,
-        wanted: &Wanted,
-        can_move: impl Fn() -> bool,
-    ) -> String {
-        self.wait_for(wanted, |outage| stall(outage, &can_move))
-            .await
-    }
-
-    /// Waits until the server does not answer health checks any more, while `can_move` says that another one can take the request.
-    pub(crate) async fn wait_until_lost(&self, wanted: &Wanted, can_move: impl Fn() -> bool) {
-        let start = Instant::now();
-        let is_lost = |outage: &Outage| (self.is_lost(outage, start) && can_move()).then_some(());
-        self.wait_for(wanted, is_lost).await;
-    }
-
-    /// Waits until an answer is to end that has been silent since `start`, and returns why. `can_move` says whether another server can
-    /// continue it.
-    pub(crate) async fn wait_until_down(
-        &self,
-        wanted: &Wanted,
-        start: Instant,
-        can_move: impl Fn() -> bool,
-    ) -> &'static str {
-        let reason = |outage: &Outage| {
-            let is_stopped = |since: Instant| since.max(start).elapsed() >= STOPPED_FOR;
-            if outage.closed_since.is_some_and(is_stopped) {
-                return Some("the model server no longer accepts connections");
-            }
-            if self.is_lost(outage, start) && can_move() {
-                return Some("the model server no longer responds");
-            }
-            stall(outage, &can_move).map(|_| "the model server has stalled")
-        };
-        self.wait_for(wanted, reason).await
-    }
-
-    /// Whether a health check has failed that the server should have answered, while a request has been silent since `start`. The system of
-    /// a frozen server keeps its connections open.
-    fn is_lost(&self, outage: &Outage, start: Instant) -> bool {
-        self.answers_while_busy()
-            && outage
-                .unreachable_at
-                .is_some_and(|at| at >= start + SILENCE)
-    }
-
-    /// Waits until `decide` returns something for an outage that concerns such requests.
-    async fn wait_for<T>(&self, wanted: &Wanted, decide: impl Fn(&Outage) -> Option<T>) -> T {
+    /// Waits until [`Self::given_up`] has a reason.
+    pub(crate) async fn wait_until_given_up(&self, request: Waiting<'_>) -> GivenUp {
         loop {
             let news = self.record.next_outage();
-            let Some(outage) = self.record.outage(wanted) else {
+            if self.record.outage(request.wanted).is_none() {
                 news.await;
                 continue;
-            };
-            if let Some(result) = decide(&outage) {
-                return result;
+            }
+            if let Some(reason) = self.given_up(request) {
+                return reason;
             }
             tokio::select! {
                 () = news => {}
@@ -98,7 +85,79 @@ impl Health {
     }
 }
 
-fn stall(outage: &Outage, can_move: impl Fn() -> bool) -> Option<String> {
+/// The rule. Unless a server `answers_while_busy`, a failed health check says nothing about its open requests.
+fn judge(
+    outage: &Outage,
+    request: Waiting<'_>,
+    answers_while_busy: bool,
+    now: Instant,
+) -> Option<GivenUp> {
+    if let (Phase::Answering(since), Some(closed)) = (request.phase, outage.closed_since)
+        && now >= closed.max(since) + STOPPED_FOR
+    {
+        return Some(GivenUp::Stopped);
+    }
+    // The system of a frozen server keeps its connections open. On its last run, a request has only this server left that could answer.
+    if let Phase::Sent(since) | Phase::Answering(since) = request.phase
+        && answers_while_busy
+        && (outage.unreachable_at).is_some_and(|at| at >= since + SILENCE)
+        && !request.is_last_run
+        && (request.can_move)()
+    {
+        return Some(GivenUp::Silent);
+    }
+    // A probe has shown that this server cannot answer, so the last run is no exception. A fallback may get one more attempt.
     let (since, reason) = outage.stall.as_ref()?;
-    (since.elapsed() >= STALLED_FOR || can_move()).then(|| reason.clone())
+    (now >= *since + STALLED_FOR || (request.can_move)()).then(|| GivenUp::Stalled(reason.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn only_an_answer_that_cannot_come_ends_without_another_server() {
+        let (start, wanted) = (Instant::now(), Wanted::chat("m"));
+        let silent = Outage {
+            unreachable_at: Some(start + 3 * SECOND),
+            ..Outage::default()
+        };
+        let closed = Outage {
+            closed_since: Some(start),
+            ..Outage::default()
+        };
+        let stalled = Outage {
+            stall: Some((start, String::new())),
+            ..Outage::default()
+        };
+        let (unsent, sent, answering) =
+            (Phase::Unsent, Phase::Sent(start), Phase::Answering(start));
+        let never = None;
+        // After how many seconds it ends: with another server, the same on its last run, and without another server.
+        for (outage, phase, expected) in [
+            (&silent, unsent, [never, never, never]),
+            (&silent, sent, [Some(3), never, never]),
+            (&silent, answering, [Some(3), never, never]),
+            (&silent, Phase::Sent(start + 3 * SECOND), [never; 3]),
+            (&closed, sent, [never; 3]),
+            (&closed, answering, [Some(5); 3]),
+            (&stalled, unsent, [Some(3), Some(3), Some(120)]),
+            (&stalled, sent, [Some(3), Some(3), Some(120)]),
+            (&stalled, answering, [Some(3), Some(3), Some(120)]),
+        ] {
+            let end = |(can_move, is_last_run): (bool, bool)| {
+                let request = Waiting {
+                    wanted: &wanted,
+                    phase,
+                    is_last_run,
+                    can_move: &|| can_move,
+                };
+                (3..600).find(|s| judge(outage, request, true, start + *s * SECOND).is_some())
+            };
+            let ends = [(true, false), (true, true), (false, false)].map(end);
+            assert_eq!(ends, expected, "{outage:?} {phase:?}");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The body of an answer where it enters the node. It has the one reader, whose outcome all later steps take.
 
 use crate::endpoint::client::ProviderClient;
+use crate::health::give_up::{GivenUp, Phase, Waiting};
 use crate::provider::open_request::OpenRequest;
 use crate::stall::progress::ProgressReporter;
 use astromesh_core::http::cut_off::CutOff;
@@ -22,7 +23,7 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 const SHORT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The body of an answer. It counts as in flight until it is dropped. It breaks off if there is no use in waiting for the rest: the server
-/// is [down](crate::health::Health::wait_until_down), or this node stops to run models.
+/// is [given up](crate::health::Health::given_up), or this node stops to run models.
 pub(crate) struct AnswerBody {
     body: Body,
     reader: AnswerReader,
@@ -90,8 +91,14 @@ fn give_up(
 ) -> BoxFuture<'static, BoxError> {
     let (provider, wanted) = (Arc::clone(&open.provider), Arc::clone(&open.wanted));
     let (rest, has_other_server) = (open.rest.clone(), Arc::clone(&open.has_other_server));
+    let is_last_run = open.events_of_last_run > 0;
     Box::pin(async move {
-        let can_move = || rest.as_ref().is_some_and(|rest| has_other_server(rest));
+        let waiting = Waiting {
+            wanted: &wanted,
+            phase: Phase::Answering(start),
+            is_last_run,
+            can_move: &|| rest.as_ref().is_some_and(|rest| has_other_server(rest)),
+        };
         tokio::select! {
             biased;
             reason = overdue(limit, &local, start) => {
@@ -100,7 +107,11 @@ fn give_up(
                 log::warn!("a response of {server} was cut off: {reason}");
                 reason
             }
-            reason = provider.health.wait_until_down(&wanted, start, can_move) => reason.into(),
+            reason = provider.health.wait_until_given_up(waiting) => match reason {
+                GivenUp::Stopped => "the model server no longer accepts connections".into(),
+                GivenUp::Silent => "the model server no longer responds".into(),
+                GivenUp::Stalled(_) => "the model server has stalled".into(),
+            },
         }
     })
 }

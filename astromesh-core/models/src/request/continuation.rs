@@ -5,6 +5,9 @@ use astromesh_core::model_api::ModelApi;
 use memchr::memmem;
 use serde_json::{Value, json};
 
+/// If a server breaks off within so many tokens after it has taken over, the request may be the reason.
+pub(crate) const MIN_PROGRESS: usize = 20;
+
 /// The fields of Ollama and of Completions that give the prompt a form of its own.
 const PROMPT_FORMS: [&str; 3] = ["suffix", "context", "template"];
 
