@@ -55,6 +55,8 @@ impl ModelCall {
         if self.ledger.limit().is_some() {
             // Few requests get here, and the others need no memory for this.
             routed = Box::pin(self.try_last_attempt(request, routed)).await;
+        } else if let Some(server) = self.server_to_return_to(request, &routed) {
+            routed = Box::pin(self.return_to(server, request, routed)).await;
         }
         routed
     }
@@ -110,7 +112,8 @@ impl ModelCall {
             body_limit: models.body_limit(),
             // The whole body is in memory anyway.
             replay_bytes: usize::MAX,
-            is_local: models.has(Service::Inference) && only_node.is_none(),
+            is_local: models.has(Service::Inference)
+                && only_node.is_none_or(|node| *node == models.context.node.id),
             may_use_local_servers: self.sender.is_local,
             limits: [None, Some(&models.limit)],
             queue_timeout: target.providers().client.queue_timeout(

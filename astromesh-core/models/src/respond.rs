@@ -91,7 +91,7 @@ impl ModelCall {
             routed = Box::pin(call.wake_and_ask(routed)).await;
         }
         if call.ledger.failures() > earlier_failures && is_forwarded(&call.head.headers) {
-            call.ledger.write(routed.response.headers_mut());
+            call.ledger.write_report(routed.response.headers_mut());
         }
         match is_followed && routed.response.status().is_success() {
             true => failover::continued(routed.response, call),

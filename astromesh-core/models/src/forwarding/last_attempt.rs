@@ -2,6 +2,9 @@
 //!
 //! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
 //! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, a node that has only paused gets it.
+//!
+//! Below the limits, it goes back to a server that the request has left for its silence. Nobody knows beforehand that the other
+//! servers refuse a request, or that the retry budget is empty.
 
 use crate::ModelRequest;
 use crate::call::ModelCall;
@@ -13,7 +16,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
-use astromesh_router::{Routed, can_take_over};
+use astromesh_router::{Routed, SilentServer, can_take_over};
 use hyper::StatusCode;
 use maia::NodeId;
 use std::mem::replace;
@@ -46,7 +49,36 @@ impl ModelCall {
         failure
     }
 
-    /// Sends the request to its provider, or to the `paused` node. Returns the earlier `failure` if no server runs it.
+    /// The silent server that gets the request again, if it has ended as `routed`.
+    pub(super) fn server_to_return_to(
+        &self,
+        request: &ModelRequest,
+        routed: &Routed,
+    ) -> Option<SilentServer> {
+        // Any other response of a server is its verdict on the request, such as the block of a guardrail.
+        let has_no_verdict = routed.node.is_none() || routed.response.status().is_server_error();
+        // The search for the rest of an answer comes back by itself.
+        let is_due = has_no_verdict
+            && request.continues.is_none()
+            && self.models.may_forward(self.sender.origin);
+        is_due.then(|| self.ledger.silent_server())?
+    }
+
+    /// Returns the result of the last attempt at this `server`, or the `failure` if that does not run the request.
+    pub(super) async fn return_to(
+        &self,
+        server: SilentServer,
+        request: &ModelRequest,
+        mut failure: Routed,
+    ) -> Routed {
+        self.release_slot(&mut failure, request).await;
+        let mut request = request.clone();
+        request.provider = Some(server.provider);
+        let node = server.node.as_ref().unwrap_or(&self.models.context.node.id);
+        self.route_again(&request, Some(node), failure).await
+    }
+
+    /// Sends the request to its provider, and to the `paused` node if there is one. Returns the earlier `failure` if no server runs it.
     async fn route_again(
         &self,
         request: &ModelRequest,

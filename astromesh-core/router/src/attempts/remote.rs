@@ -320,7 +320,7 @@ impl<T: Target> Attempts<'_, T> {
         }
         let ledger = self.job.ledger;
         let has_failed =
-            ledger.is_some_and(|it| it.take_report(&mut response, self.may_run_twice()));
+            ledger.is_some_and(|it| it.take_report(node.id(), &mut response, self.may_run_twice()));
         if ran_nothing(&response) {
             let rejection = Box::new(Box::pin(Rejection::read(response)).await);
             let is_avoided = self.target.record_rejection(node.id(), &rejection);

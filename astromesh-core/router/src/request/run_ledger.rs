@@ -7,9 +7,12 @@
 //!
 //! At a limit, one last attempt is left, which can crash no further server of the mesh. It goes to a fallback provider, or else to a node
 //! that has counted as crashed only because it fell silent: a frozen machine looks like a link that pauses.
+//!
+//! Below the limits, the last attempt goes to a model server that the request has left for its silence, if no other server runs it. A plain
+//! proxy would still be waiting for that server.
 
-use astromesh_core::api::{BROKEN_HEADER, FAILED_RUNS_HEADER, FALLBACK_HEADER};
-use astromesh_core::http::response::Response;
+use astromesh_core::api::{BROKEN_HEADER, FAILED_RUNS_HEADER, FALLBACK_HEADER, SILENT_HEADER};
+use astromesh_core::http::response::{Response, header_text};
 use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue};
 use maia::NodeId;
@@ -80,6 +83,15 @@ impl fmt::Display for RunLimit {
     }
 }
 
+/// A model server that a request has left because it answered no health checks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SilentServer {
+    /// Its node. `None` for this one.
+    pub node: Option<NodeId>,
+    /// Its name there.
+    pub provider: String,
+}
+
 /// The failed runs of one request, on all nodes, since its text last advanced. Clones write to the same ledger.
 #[derive(Clone, Debug, Default)]
 pub struct RunLedger(Arc<Mutex<Entries>>);
@@ -94,6 +106,7 @@ struct Entries {
     is_final: bool,
     /// The node whose silence is one of the crashes. Other nodes do not learn it.
     silent_node: Option<NodeId>,
+    silent_server: Option<SilentServer>,
     has_used_fallback: bool,
     last_attempt: LastAttempt,
 }
@@ -182,8 +195,21 @@ impl RunLedger {
         }
     }
 
-    /// Takes the failures that another node reports out of its `response`. Returns whether there are any.
-    pub(crate) fn take_report(&self, response: &mut Response, may_run_twice: bool) -> bool {
+    /// Writes the headers of the response to the node that has forwarded the request.
+    pub fn write_report(&self, headers: &mut HeaderMap) {
+        self.write(headers);
+        if let Some(server) = &self.0.lock().silent_server {
+            headers.insert(SILENT_HEADER, header_text(&server.provider));
+        }
+    }
+
+    /// Takes the failures that another `node` reports out of its `response`. Returns whether there are any.
+    pub(crate) fn take_report(
+        &self,
+        node: &NodeId,
+        response: &mut Response,
+        may_run_twice: bool,
+    ) -> bool {
         let reported = Entries::read(response.headers());
         if reported.failures == 0 {
             return false;
@@ -192,6 +218,13 @@ impl RunLedger {
             response.headers_mut().remove(name);
         }
         let mut entries = self.0.lock();
+        let silent = response.headers_mut().remove(SILENT_HEADER);
+        if let Some(provider) = silent.as_ref().and_then(|name| name.to_str().ok()) {
+            entries.silent_server = Some(SilentServer {
+                node: Some(node.clone()),
+                provider: provider.to_owned(),
+            });
+        }
         entries.has_used_fallback |= reported.has_used_fallback;
         if response.status() == StatusCode::GATEWAY_TIMEOUT {
             entries.add(RunFailure::Timeout);
@@ -226,6 +259,14 @@ impl RunLedger {
         entries.silent_node = Some(node.clone());
     }
 
+    /// The crash that was recorded last is only the silence of this `provider` of this node.
+    pub fn record_silent_server(&self, provider: &str) {
+        self.0.lock().silent_server = Some(SilentServer {
+            node: None,
+            provider: provider.to_owned(),
+        });
+    }
+
     /// A stream has broken off.
     pub fn record_break(&self, kind: StreamBreak) {
         let mut entries = self.0.lock();
@@ -258,7 +299,7 @@ impl RunLedger {
         self.0.lock().limit()
     }
 
-    /// Whether a crash would bring the request to a limit. It then stays with a silent node, which may only have paused.
+    /// Whether a crash would bring the request to a limit. It then stays with a silent node or server, which may only be slow.
     pub fn is_last_run(&self) -> bool {
         let mut entries = self.0.lock().clone();
         entries.add(RunFailure::Crash);
@@ -279,6 +320,13 @@ impl RunLedger {
             return None;
         }
         entries.silent_node.clone()
+    }
+
+    /// The silent server that may get the last attempt, because the request has reached no limit.
+    pub fn silent_server(&self) -> Option<SilentServer> {
+        let entries = self.0.lock();
+        let may_return = entries.limit().is_none() && entries.has_last_attempt();
+        entries.silent_server.clone().filter(|_| may_return)
     }
 
     /// Lifts the limit for the last `attempt`, until a run fails. Also returns whether one has.
