@@ -145,17 +145,17 @@ impl Provider {
         // A service of others has room for all its models.
         let is_private = self.endpoint.is_private.get() == Some(&true);
         let is_silent = is_private && fit.swap > 0 && !self.catalog.states.is_known();
-        Some(ServerFit {
-            pause: fit.pause.max(self.health.record.state(&wanted, now)),
+        Some(self.health.record.read(|breaker| ServerFit {
+            availability: fit.availability.max(breaker.availability(&wanted, now)),
             swap: match is_private && fit.swap > 0 {
-                true => self.health.record.swap(&wanted.model),
+                true => breaker.swap(&wanted.model),
                 false => 0,
             },
-            warm_up: match is_silent && self.health.record.must_load(&wanted.model) {
+            warm_up: match is_silent && breaker.must_load(&wanted.model) {
                 true => REPLACING,
                 false => fit.warm_up,
             },
             ..fit
-        })
+        }))
     }
 }

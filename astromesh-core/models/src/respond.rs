@@ -3,7 +3,7 @@
 
 use crate::call::{ModelCall, Sender, is_forwarded};
 use crate::fit::ServerFit;
-use crate::health::record::PauseState;
+use crate::health::breaker::circuit::Availability;
 use crate::names::{self, NameMatch};
 use crate::{ApiFormat, Models, failover};
 use astromesh_core::http::Body;
@@ -150,8 +150,9 @@ impl ModelCall {
             let asleep = machine.asleep?;
             let servers = asleep.servers.as_ref()?.models.iter();
             let fits = servers.filter_map(|server| ServerFit::of(server, &wanted));
-            let fits = fits
-                .filter(|fit| fit.name != NameMatch::Unlisted && fit.pause != PauseState::Excluded);
+            let fits = fits.filter(|fit| {
+                fit.name != NameMatch::Unlisted && fit.availability != Availability::Excluded
+            });
             let best = fits.map(|fit| fit.name).min()?;
             (asleep.seconds() >= MIN_SLEEP_SECONDS).then_some((best, asleep.seconds(), id))
         });

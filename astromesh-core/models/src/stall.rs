@@ -2,7 +2,7 @@
 //!
 //! The signal is the `progress` of real requests. If all of them are silent for far longer than the usual gap between two tokens, the
 //! server gets a probe. While that has no answer, new requests go to other servers first. When the `evidence` is sufficient, the server
-//! counts as stalled until it answers the probe. Both are pauses in the health record of the server, and `give_up` says when they end its
+//! counts as stalled until it answers the probe. Both open a circuit of the server, and `give_up` says when they end its
 //! open requests.
 //!
 //! A hung request that has the only slot looks like a slow one. Such an engine shows only when clients keep leaving in silence.
@@ -14,7 +14,8 @@ pub(crate) mod progress;
 mod runner_expiry;
 pub(crate) mod watch;
 
-use crate::health::record::{EngineState, covers};
+use crate::health::breaker::circuit::covers;
+use crate::health::breaker::event::EngineState;
 use crate::request::{ModelRequest, Wanted};
 use crate::slots::stream_counts::StreamCounts;
 use astromesh_core::api::PauseScope;

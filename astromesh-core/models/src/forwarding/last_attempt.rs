@@ -9,7 +9,7 @@
 use crate::ModelRequest;
 use crate::call::ModelCall;
 use crate::fit::ServerFit;
-use crate::health::record::PauseState;
+use crate::health::breaker::circuit::Availability;
 use astromesh_core::api::{ATTEMPTS_HEADER, PROVIDER_HEADER};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::Response;
@@ -141,8 +141,9 @@ impl ModelCall {
         let fits =
             fallbacks.filter_map(|server| Some((ServerFit::of(server, &target.wanted)?, server)));
         // A server with a worse match for the name would answer with another model.
-        let usable = fits
-            .filter(|(fit, _)| fit.name <= target.worst_name && fit.pause != PauseState::Excluded);
+        let usable = fits.filter(|(fit, _)| {
+            fit.name <= target.worst_name && fit.availability != Availability::Excluded
+        });
         let (_, best) = usable.min_by_key(|(fit, _)| *fit)?;
         Some(best.name.clone())
     }

@@ -11,6 +11,7 @@ use crate::endpoint::CHECK_TIMEOUT;
 use crate::endpoint::client::ProviderClient;
 use crate::endpoint::no_answer::NoAnswerKind;
 use crate::health::Health;
+use crate::health::breaker::event::Event;
 use crate::request::Wanted;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_router::RunFailure;
@@ -20,7 +21,8 @@ use tokio::time::timeout;
 impl Health {
     /// Whether the server is known to be down for such requests, so that a new one cannot be the cause.
     pub(crate) fn is_down(&self, wanted: &Wanted) -> bool {
-        self.record.is_down(&self.endpoint.own_request(wanted))
+        let wanted = self.endpoint.own_request(wanted);
+        self.record.read(|it| it.is_down(&wanted))
     }
 
     /// How a failure of this `kind` counts against its request. `None` if the server `was_down`
@@ -32,7 +34,7 @@ impl Health {
         kind: &NoAnswerKind,
         was_down: bool,
     ) -> Option<RunFailure> {
-        let wanted = self.endpoint.own_request(wanted);
+        let wanted = &*self.endpoint.own_request(wanted);
         let is_down = match kind {
             // Each attempt takes as long as an answer, and a model that repeats itself ends many answers in this way.
             NoAnswerKind::Incomplete(_) => return Some(RunFailure::Crash),
@@ -41,15 +43,14 @@ impl Health {
             NoAnswerKind::Error(reply) => {
                 let has_dead_gpu = reply.error().subject() == ErrorSubject::DeadGpu;
                 let is_down = has_dead_gpu || self.fails_check(client).await;
-                self.record.set_crashed(&wanted, is_down);
-                if is_down {
-                    self.record.set_broken(&wanted, true);
-                    client.changes.notify();
-                }
+                self.observe(
+                    Event::CheckedAfterError { wanted, is_down },
+                    &client.changes,
+                );
                 is_down
             }
             _ => {
-                self.record.set_crashed(&wanted, true);
+                self.observe(Event::Crashed(wanted), &client.changes);
                 !was_down || self.fails_check(client).await
             }
         };

@@ -4,7 +4,7 @@
 //! only be slow.
 
 use crate::health::Health;
-use crate::health::record::Outage;
+use crate::health::breaker::queries::Outage;
 use crate::request::Wanted;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub(crate) enum GivenUp {
 impl Health {
     /// Why the request is to end now, if it is.
     pub(crate) fn given_up(&self, request: Waiting<'_>) -> Option<GivenUp> {
-        let outage = self.record.outage(request.wanted)?;
+        let outage = self.record.read(|it| it.outage(request.wanted))?;
         judge(&outage, request, self.answers_while_busy(), Instant::now())
     }
 
@@ -70,7 +70,7 @@ impl Health {
     pub(crate) async fn wait_until_given_up(&self, request: Waiting<'_>) -> GivenUp {
         loop {
             let news = self.record.next_outage();
-            if self.record.outage(request.wanted).is_none() {
+            if self.record.read(|it| it.outage(request.wanted)).is_none() {
                 news.await;
                 continue;
             }

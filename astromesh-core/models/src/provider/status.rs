@@ -23,11 +23,11 @@ impl Provider {
             self.endpoint.settings.models.is_empty() && (models.is_some() || !has_answered());
         // Health checks renew this one.
         let is_checked =
-            self.endpoint.is_private.get() == Some(&true) && self.health.record.is_unreachable();
+            self.endpoint.is_private.get() == Some(&true) && self.health.is_unreachable();
         let failure = self
             .health
             .record
-            .failure(Instant::now(), is_recent && !is_checked);
+            .read(|it| it.failure(Instant::now(), is_recent && !is_checked));
         failure.or(list_error.filter(|_| is_needed))
     }
 
@@ -46,14 +46,14 @@ impl Provider {
     }
 
     /// The requests that other nodes should send elsewhere first.
-    fn published_pauses(&self, now: Instant) -> Vec<PauseScope> {
-        let mut pauses = self.health.record.published(now);
-        // A pause has the server's own name of a model, and clients may use another.
+    fn open_circuits(&self, now: Instant) -> Vec<PauseScope> {
+        let mut scopes = self.health.record.read(|it| it.published(now));
+        // A circuit has the server's own name of a model, and clients may use another.
         let for_alias = |(alias, name): (&String, &String)| {
             let is_named = |it: &&PauseScope| it.model.as_ref() == Some(name);
-            let renamed = pauses.iter().filter(is_named).map(|pause| PauseScope {
+            let renamed = scopes.iter().filter(is_named).map(|scope| PauseScope {
                 model: Some(alias.clone()),
-                ..pause.clone()
+                ..scope.clone()
             });
             renamed.collect::<Vec<_>>()
         };
@@ -64,27 +64,27 @@ impl Provider {
             .iter()
             .flat_map(for_alias)
             .collect();
-        pauses.extend(for_aliases);
-        pauses
+        scopes.extend(for_aliases);
+        scopes
     }
 
     /// The server as other nodes and people see it, with so many requests in flight.
     pub(crate) fn as_server(&self, active_requests: u32) -> ModelServer {
         let (server, now) = (self.catalog.server.load(), Instant::now());
         let names = server.models.iter().map(|model| &model.id);
-        let is_paused = |name: &&String| {
+        let is_excluded = |name: &&String| {
             self.health
                 .record
-                .excludes_model(self.endpoint.own_name(name), now)
+                .read(|it| it.excludes_model(self.endpoint.own_name(name), now))
         };
         let (parallel, is_known) = self.slot_count();
         let trouble = self.trouble(true);
         ModelServer {
             trouble_is_partial: (trouble.as_ref())
-                .is_some_and(|it| self.health.record.is_about_model(it)),
+                .is_some_and(|reason| self.health.record.read(|it| it.is_about_model(reason))),
             health: Some(self.health.logs.reports(&server)),
-            paused: names.filter(is_paused).cloned().collect(),
-            pauses: Some(self.published_pauses(now)),
+            paused: names.filter(is_excluded).cloned().collect(),
+            pauses: Some(self.open_circuits(now)),
             trouble,
             active_requests,
             parallel,

@@ -7,7 +7,8 @@ pub(crate) mod quote_memory;
 
 use crate::fit::NodeFit;
 use crate::fit::vectors::VectorSources;
-use crate::health::record::{HealthRecord, PauseState};
+use crate::health::breaker::circuit::Availability;
+use crate::health::record::HealthRecord;
 use crate::names::{self, NameMatch};
 use crate::request::Wanted;
 use crate::routing::nodes::quote_memory::QuoteMemory;
@@ -119,15 +120,17 @@ impl ModelNodes {
     pub(crate) fn fit(&self, fits: &NodeFits, id: &NodeId, wanted: &Wanted) -> Option<NodeFit> {
         let known = fits.by_node.get(id).copied();
         let mut fit = known.unwrap_or(Some(NodeFit::UNKNOWN))?;
-        let history = self.history(id);
-        // Between nodes, nobody is excluded: another gateway may have caused the pause.
-        let pause = history
-            .state(wanted, Instant::now())
-            .min(PauseState::Paused);
-        fit.best.pause = fit.best.pause.max(pause);
-        if fit.best.swap > 0 {
-            fit.best.swap = history.swap(&wanted.model);
-        }
+        self.history(id).read(|breaker| {
+            // Between nodes, nobody is excluded: another gateway may have reached the limit.
+            let availability = breaker.availability(wanted, Instant::now());
+            fit.best.availability = fit
+                .best
+                .availability
+                .max(availability.min(Availability::CircuitOpen));
+            if fit.best.swap > 0 {
+                fit.best.swap = breaker.swap(&wanted.model);
+            }
+        });
         Some(fit)
     }
 

@@ -5,7 +5,7 @@ use crate::catalog::Catalog;
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
 use crate::health::Health;
-use crate::health::record::EngineState;
+use crate::health::breaker::event::{EngineState, Event};
 use crate::request::Wanted;
 use crate::slots::Slots;
 use crate::stall::evidence::Capacity;
@@ -16,7 +16,6 @@ use crate::stall::{Server, StallDetector};
 use astromesh_core::model_api::model_servers::{Product, Queue, SlotSource};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::time::Instant;
 
 /// The stall detection of one provider.
 #[derive(Debug)]
@@ -95,11 +94,8 @@ impl StallWatch {
         let finding = self
             .detector
             .check(&server, |model| self.capacity(model), has_spare, probe);
-        if !self
-            .health
-            .record
-            .set_stall(finding.clone(), Instant::now())
-        {
+        let event = Event::EngineChecked(finding.as_ref());
+        if !self.health.observe(event, &client.changes).has_changed {
             return false;
         }
         let name = self.endpoint.name();

@@ -136,7 +136,7 @@ impl LocalSlots {
             slot: self.hold(gateway, held),
             more_slots: Vec::new(),
         };
-        while !queues.is_in_doubt
+        while !queues.is_half_open
             && grant.more_slots.len() < reservation.more_slots.min(MAX_GRANT - 1)
             && let Some(held) = queues.try_acquire(client)
         {

@@ -19,7 +19,7 @@ pub struct SlotQueues {
     /// It then needs a slot of one of these, if there are any.
     pub servers: Vec<LimitOffer>,
     /// Whether a server has failed such a request, and not answered one since. A grant then has one slot, for a test.
-    pub is_in_doubt: bool,
+    pub is_half_open: bool,
 }
 
 /// How a request gets a slot of a model server.

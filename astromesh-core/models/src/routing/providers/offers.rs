@@ -20,8 +20,8 @@ use tokio::time::Instant;
 const WAIT_BEFORE_LOADING: Duration = Duration::from_secs(5);
 
 impl Providers {
-    /// The queues of the servers of which a request for `wanted` takes any: none if it needs no slot. `None` if no server is ready, or will be after
-    /// a short pause.
+    /// The queues of the servers of which a request for `wanted` takes any: none if it needs no slot. `None` if no server is ready, or will be
+    /// soon.
     pub(crate) fn queues(
         &self,
         wanted: &Wanted,
@@ -34,10 +34,10 @@ impl Providers {
             bytes: usize::MAX,
             ..wanted.clone()
         };
-        let pause = |provider: &Provider| {
+        let wait_left = |provider: &Provider| {
             provider
                 .health
-                .short_pause(&longest, self.client.first_byte_timeout)
+                .wait_left(&longest, self.client.first_byte_timeout)
         };
         let mut servers = Vec::new();
         if self.ready(wanted, worst).next().is_some() {
@@ -45,7 +45,7 @@ impl Providers {
         } else {
             servers.extend(
                 self.fitting(wanted, worst)
-                    .filter(|(it, fit)| fit.is_ready() || pause(it).is_some()),
+                    .filter(|(it, fit)| fit.is_ready() || wait_left(it).is_some()),
             );
         }
         let mut queues = SlotQueues::default();
@@ -66,9 +66,9 @@ impl Providers {
                     .context
                     .size(|| model.prompt_bytes.unwrap_or(0), model.respects_guess);
                 offer.after = WAIT_BEFORE_LOADING * (fit.warm_up - least);
-                offer.paused_for = pause(provider).unwrap_or_default();
+                offer.paused_for = wait_left(provider).unwrap_or_default();
                 queues.servers.push(offer);
-                queues.is_in_doubt |= provider.health.is_in_doubt(wanted);
+                queues.is_half_open |= provider.health.is_open_or_half_open(wanted);
             }
         }
         Some(queues)
@@ -158,7 +158,7 @@ impl Providers {
         }
         let mut quotes = Vec::new();
         for candidate in available() {
-            // A server that is in doubt has none. It looks idle, and would draw conversations from busy ones.
+            // A server with an open or half-open circuit has none. It looks idle, and would draw conversations from busy ones.
             candidate.slots?;
             let provider = self.provider(candidate.id())?;
             quotes.push(Quoted {

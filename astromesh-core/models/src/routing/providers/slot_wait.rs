@@ -84,7 +84,7 @@ impl<'a, S: Selector> SlotWait<'a, '_, S> {
                 .size(|| request.prompt_bytes(), self.respects_guess);
             terms.paused_for = provider
                 .health
-                .short_pause(self.wanted, timeout)
+                .wait_left(self.wanted, timeout)
                 .unwrap_or_default();
             terms
         });

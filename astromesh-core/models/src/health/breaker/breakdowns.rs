@@ -3,10 +3,10 @@
 //! A failed request may be the reason itself, so only different requests that fail in a row raise suspicion. Where a fallback costs money,
 //! the node's own probe then decides, and can acquit the server. Elsewhere the suspicion stands.
 
+use crate::health::breaker::event::Suspicion;
 use crate::names;
 use crate::request::ModelRequest;
 use astromesh_core::model_api::server_error::ErrorSubject;
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// So many different failures in a row raise suspicion. A probe after each single one would replace the cached prompt of an agent
@@ -21,7 +21,7 @@ const MAX_MODELS: usize = 256;
 
 /// The evidence against one server, by the keys of its models.
 #[derive(Debug, Default)]
-pub(crate) struct Breakdowns(Mutex<BTreeMap<String, Evidence>>);
+pub(super) struct Breakdowns(BTreeMap<String, Evidence>);
 
 /// What has happened since the last complete answer of a model.
 #[derive(Debug, Default)]
@@ -43,23 +43,21 @@ struct FailedRequest {
 
 /// What follows from a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Judgement {
-    pub(crate) is_broken: bool,
+pub(super) struct Judgement {
+    pub(super) is_broken: bool,
     /// Whether the caller has to send a probe, and [record](Breakdowns::record_probe) its end.
-    pub(crate) needs_probe: bool,
+    pub(super) needs_probe: bool,
 }
 
 impl Breakdowns {
-    /// A request for `model` has had a slow error, a broken or unfinished answer, or a failed load. `subject` is that of its error.
-    /// Without a `try_id`, it does not count.
-    pub(crate) fn record_failure(
-        &self,
-        model: &str,
-        try_id: Option<u64>,
-        subject: Option<ErrorSubject>,
-        can_probe: bool,
-    ) -> Judgement {
-        let (mut models, key) = (self.0.lock(), names::key(model));
+    /// A request for `model` has had a slow error, a broken or unfinished answer, or a failed load.
+    pub(super) fn record_failure(&mut self, model: &str, suspicion: Suspicion) -> Judgement {
+        let Suspicion {
+            try_id,
+            subject,
+            can_probe,
+        } = suspicion;
+        let (models, key) = (&mut self.0, names::key(model));
         if models.len() >= MAX_MODELS {
             models.retain(|name, evidence| *name == key || evidence.is_probed);
         }
@@ -91,16 +89,15 @@ impl Breakdowns {
     }
 
     /// The probe for `model` has ended. Returns whether the server counts as broken now.
-    pub(crate) fn record_probe(&self, model: &str, has_failed: bool) -> bool {
-        let mut models = self.0.lock();
-        let evidence = models.entry(names::key(model)).or_default();
+    pub(super) fn record_probe(&mut self, model: &str, has_failed: bool) -> bool {
+        let evidence = self.0.entry(names::key(model)).or_default();
         (evidence.is_probed, evidence.has_failed_probe) = (false, has_failed);
         has_failed || evidence.failed.len() >= FAILURES_DESPITE_PROBE
     }
 
     /// The server has completed an answer of `model`.
-    pub(crate) fn record_answer(&self, model: &str) {
-        let mut models = self.0.lock();
+    pub(super) fn record_answer(&mut self, model: &str) {
+        let models = &mut self.0;
         if models.is_empty() {
             return;
         }
@@ -111,9 +108,9 @@ impl Breakdowns {
     }
 
     /// Whether the earlier tries of this request show that it would fail here again.
-    pub(crate) fn would_fail(&self, request: &ModelRequest) -> bool {
-        let (models, try_id) = (self.0.lock(), request.try_id());
-        let mut failed = models.values().flat_map(|evidence| &evidence.failed);
+    pub(super) fn would_fail(&self, request: &ModelRequest) -> bool {
+        let try_id = request.try_id();
+        let mut failed = self.0.values().flat_map(|evidence| &evidence.failed);
         failed.any(|it| it.try_id == try_id && it.would_fail_again)
     }
 }
@@ -122,15 +119,23 @@ impl Breakdowns {
 mod tests {
     use super::*;
 
+    fn suspicion(try_id: Option<u64>, can_probe: bool) -> Suspicion {
+        Suspicion {
+            try_id,
+            subject: None,
+            can_probe,
+        }
+    }
+
     /// How many different requests fail until the server counts as broken, if it passes each probe.
     fn failures_until_broken(can_probe: bool) -> u64 {
-        let breakdowns = Breakdowns::default();
+        let mut breakdowns = Breakdowns::default();
         let is_broken = |id: &u64| {
             // Neither a retry, nor a failover, nor another model adds to the number.
-            breakdowns.record_failure("m", None, None, can_probe);
-            breakdowns.record_failure("other", Some(100 + id), None, can_probe);
-            breakdowns.record_failure("m", Some(*id), None, can_probe);
-            let judgement = breakdowns.record_failure("M:latest", Some(*id), None, can_probe);
+            breakdowns.record_failure("m", suspicion(None, can_probe));
+            breakdowns.record_failure("other", suspicion(Some(100 + id), can_probe));
+            breakdowns.record_failure("m", suspicion(Some(*id), can_probe));
+            let judgement = breakdowns.record_failure("M:latest", suspicion(Some(*id), can_probe));
             breakdowns.record_probe("m", false);
             judgement.is_broken
         };
@@ -144,20 +149,24 @@ mod tests {
 
     #[test]
     fn one_probe_at_a_time_decides_until_the_next_one_or_an_answer() {
-        let breakdowns = Breakdowns::default();
-        let fail = |id| {
-            let judgement = breakdowns.record_failure("m", Some(id), None, true);
+        let mut breakdowns = Breakdowns::default();
+        let fail = |breakdowns: &mut Breakdowns, id| {
+            let judgement = breakdowns.record_failure("m", suspicion(Some(id), true));
             (judgement.is_broken, judgement.needs_probe)
         };
         assert_eq!(
-            [fail(1), fail(2), fail(3)],
+            [1, 2, 3].map(|id| fail(&mut breakdowns, id)),
             [(false, false), (false, true), (false, false)]
         );
         assert!(breakdowns.record_probe("m", true));
-        assert_eq!(fail(4), (true, true));
+        assert_eq!(fail(&mut breakdowns, 4), (true, true));
         breakdowns.record_answer("m");
-        assert_eq!([fail(5), fail(6)], [(false, false); 2], "one is open");
+        assert_eq!(
+            [5, 6].map(|id| fail(&mut breakdowns, id)),
+            [(false, false); 2],
+            "one is open"
+        );
         assert!(!breakdowns.record_probe("m", false));
-        assert_eq!(fail(7), (false, true));
+        assert_eq!(fail(&mut breakdowns, 7), (false, true));
     }
 }
