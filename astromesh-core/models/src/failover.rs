@@ -93,7 +93,12 @@ pub(crate) async fn rest_of(text: SentText, call: &Arc<ModelCall>) -> Option<Res
     let mut exemption = BudgetExemption::default();
     call.ledger.record(RunFailure::Crash);
     let response = call
-        .ask_for_rest(&request, call.patience(&request), None, &mut exemption)
+        .ask_for_rest(
+            &request,
+            call.search_timeout(&request),
+            None,
+            &mut exemption,
+        )
         .await
         .ok()?
         .response;
@@ -405,15 +410,15 @@ impl ContinuedAnswer {
         }
         self.sent.limit = token_limit(&call.request);
         // The client can act on a refusal, so only a server that is ready now gets the request.
-        let patience = if outcome.objection().is_some() && !has_overflowed {
+        let search_timeout = if outcome.objection().is_some() && !has_overflowed {
             Duration::ZERO
         } else {
-            call.patience(&request)
+            call.search_timeout(&request)
         };
         let lost = call.record_break(source, tokens, &outcome, &self.watch);
         let (body, exemption) = (&mut self.body, &mut self.exemption);
         let rest = call
-            .replace(body, &request, patience, lost, exemption)
+            .replace(body, &request, search_timeout, lost, exemption)
             .await;
         if rest.is_err() && has_advanced && is_repeated {
             return Err("the same server broke it off twice".to_owned());

@@ -14,7 +14,7 @@ use crate::forwarding::target::ModelTarget;
 use crate::names::NameMatch;
 use crate::request::{APPENDED_BYTES_HEADER, Wanted};
 use crate::routing::alternatives::{Except, Need};
-use crate::routing::nodes::NodeFits;
+use crate::routing::nodes::NodeRanks;
 use crate::service::LIST_TIMEOUT;
 use crate::{ApiFormat, ModelRequest, Models};
 use astromesh_core::api::{
@@ -174,18 +174,18 @@ impl ModelCall {
         can_move
     }
 
-    /// How well the nodes fit a request. An error says what keeps them from running it.
+    /// The ranks of the nodes for a request. An error says what keeps them from running it.
     async fn target<'a>(&'a self, request: &'a ModelRequest) -> Result<ModelTarget<'a>, String> {
         let (models, origin) = (&self.models, self.sender.origin);
         let (mut request, mut wanted) = (Cow::Borrowed(request), request.wanted());
         let providers = models.providers_for(self.sender.is_local);
-        let own_name = |wanted: &Wanted| providers.fit(wanted).map(|fit| fit.best.name);
+        let own_name = |wanted: &Wanted| providers.rank(wanted).map(|rank| rank.best.name);
         let mut own = own_name(&wanted);
-        let mut fits = match &models.context.mesh {
-            Some(_) if models.may_forward(origin) => models.node_fits(own, &wanted).await,
-            _ => NodeFits::default(),
+        let mut ranks = match &models.context.mesh {
+            Some(_) if models.may_forward(origin) => models.node_ranks(own, &wanted).await,
+            _ => NodeRanks::default(),
         };
-        if fits.best_present_name != Some(NameMatch::Listed)
+        if ranks.best_present_name != Some(NameMatch::Listed)
             && providers.has_only_stored_name(&wanted)
         {
             // The first list may end a stored name, and a llama.cpp then answers for it.
@@ -199,7 +199,7 @@ impl ModelCall {
             true => NameMatch::from_header(&self.head.headers),
             false => None,
         };
-        let best = own.into_iter().chain(fits.best_name).min();
+        let best = own.into_iter().chain(ranks.best_name).min();
         let mut worst_name = limit.or(best).unwrap_or(NameMatch::Unlisted);
         let mut is_of_other_node = false;
         if origin.is_node()
@@ -210,12 +210,12 @@ impl ModelCall {
             // A new gateway does not know the models of nodes that are off.
             let others = models
                 .nodes
-                .fits(&models.router.inventory.others(), &wanted);
+                .ranks(&models.router.inventory.others(), &wanted);
             worst_name = others.best_name.unwrap_or(worst_name);
             is_of_other_node = worst_name != NameMatch::Unlisted;
         }
         if request.api.makes_vectors() && !origin.is_node() {
-            let sources = providers.vector_sources(&wanted).and(&fits.vectors);
+            let sources = providers.vector_sources(&wanted).and(&ranks.vectors);
             if let Some(obstacle) = sources.obstacle(&wanted.model, worst_name) {
                 return Err(obstacle);
             }
@@ -223,7 +223,7 @@ impl ModelCall {
                 request.to_mut().digest = Some(digest.clone());
                 wanted = request.wanted();
                 let others = models.router.inventory.others();
-                fits = models.nodes.fits(&others, &wanted);
+                ranks = models.nodes.ranks(&others, &wanted);
             }
         }
         if request.continues.is_some() {
@@ -236,7 +236,7 @@ impl ModelCall {
             is_local: self.sender.is_local,
             request,
             wanted,
-            fits: Mutex::new(fits),
+            ranks: Mutex::new(ranks),
             worst_name,
             is_of_other_node,
             cost: OnceLock::new(),
@@ -261,17 +261,17 @@ impl Models {
         })
     }
 
-    /// How well the other nodes fit a request. If nobody is known to have the model, they are asked first. `own` is how this node lists it.
-    async fn node_fits(&self, own: Option<NameMatch>, wanted: &Wanted) -> NodeFits {
+    /// The ranks of the other nodes for a request. If nobody is known to have the model, they are asked first. `own` is how this node lists it.
+    async fn node_ranks(&self, own: Option<NameMatch>, wanted: &Wanted) -> NodeRanks {
         let inventory = &self.router.inventory;
-        let fits = self.nodes.fits(&inventory.others(), wanted);
-        let mut names = own.into_iter().chain(fits.best_present_name);
+        let ranks = self.nodes.ranks(&inventory.others(), wanted);
+        let mut names = own.into_iter().chain(ranks.best_present_name);
         if names.any(|name| name != NameMatch::Unlisted) {
             inventory.need();
-            return fits;
+            return ranks;
         }
         // A former member that had the model may be back, with a list that this node lacks.
-        let is_remembered = fits
+        let is_remembered = ranks
             .best_name
             .is_some_and(|name| name != NameMatch::Unlisted);
         self.router.queries.request_servers(if is_remembered {
@@ -280,7 +280,7 @@ impl Models {
             ListNeed::Missing
         });
         inventory.wait(LIST_TIMEOUT).await;
-        self.nodes.fits(&inventory.others(), wanted)
+        self.nodes.ranks(&inventory.others(), wanted)
     }
 }
 

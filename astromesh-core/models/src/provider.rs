@@ -16,7 +16,7 @@ pub(crate) mod trace_names;
 use crate::catalog::Catalog;
 use crate::endpoint::Endpoint;
 use crate::endpoint::client::ProviderClient;
-use crate::fit::{REPLACING, ServerFit};
+use crate::fit::{REPLACING, ServerRank};
 use crate::health::Health;
 use crate::names::NameMatch;
 use crate::provider::prefill::Prefills;
@@ -126,36 +126,36 @@ impl Provider {
     pub(crate) async fn wait_until_unloaded(&self, wanted: &Wanted) {
         loop {
             self.catalog.loaded_changed.notified().await;
-            let fit = self.fit(wanted, Instant::now());
-            if fit.is_some_and(|fit| fit.warm_up > 0) {
+            let rank = self.rank(wanted, Instant::now());
+            if rank.is_some_and(|rank| rank.warm_up > 0) {
                 return;
             }
         }
     }
 
-    /// How well the provider fits a request. `None` if it lacks the model, or may not be asked.
-    pub(crate) fn fit(&self, wanted: &Wanted, now: Instant) -> Option<ServerFit> {
+    /// The rank of the provider for a request. `None` if it lacks the model, or may not be asked.
+    pub(crate) fn rank(&self, wanted: &Wanted, now: Instant) -> Option<ServerRank> {
         let server = self.catalog.server.load();
-        let fit = ServerFit::of(&server, wanted)?;
-        if fit.name == NameMatch::Unlisted && self.catalog.is_new() {
+        let rank = ServerRank::of(&server, wanted)?;
+        if rank.name == NameMatch::Unlisted && self.catalog.is_new() {
             // Its first list will say whether it has the model.
             return None;
         }
         let wanted = self.endpoint.own_request(wanted);
         // A service of others has room for all its models.
         let is_private = self.endpoint.is_private.get() == Some(&true);
-        let is_silent = is_private && fit.swap > 0 && !self.catalog.states.is_known();
-        Some(self.health.record.read(|breaker| ServerFit {
-            availability: fit.availability.max(breaker.availability(&wanted, now)),
-            swap: match is_private && fit.swap > 0 {
+        let is_silent = is_private && rank.swap > 0 && !self.catalog.states.is_known();
+        Some(self.health.record.read(|breaker| ServerRank {
+            availability: rank.availability.max(breaker.availability(&wanted, now)),
+            swap: match is_private && rank.swap > 0 {
                 true => breaker.swap(&wanted.model),
                 false => 0,
             },
             warm_up: match is_silent && breaker.must_load(&wanted.model) {
                 true => REPLACING,
-                false => fit.warm_up,
+                false => rank.warm_up,
             },
-            ..fit
+            ..rank
         }))
     }
 }

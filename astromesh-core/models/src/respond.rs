@@ -2,7 +2,7 @@
 //! that wakes up, and if the server of a streamed answer breaks off, another one goes on.
 
 use crate::call::{ModelCall, Sender, is_forwarded};
-use crate::fit::ServerFit;
+use crate::fit::ServerRank;
 use crate::health::breaker::circuit::Availability;
 use crate::names::{self, NameMatch};
 use crate::{ApiFormat, Models, failover};
@@ -146,17 +146,17 @@ impl ModelCall {
         let mesh = self.models.context.mesh.as_ref()?;
         let asleep = mesh.machines.asleep().into_iter();
         let wanted = self.request.wanted();
-        let fits = asleep.filter_map(|(id, machine)| {
+        let ranks = asleep.filter_map(|(id, machine)| {
             let asleep = machine.asleep?;
             let servers = asleep.servers.as_ref()?.models.iter();
-            let fits = servers.filter_map(|server| ServerFit::of(server, &wanted));
-            let fits = fits.filter(|fit| {
-                fit.name != NameMatch::Unlisted && fit.availability != Availability::Excluded
+            let ranks = servers.filter_map(|server| ServerRank::of(server, &wanted));
+            let ranks = ranks.filter(|rank| {
+                rank.name != NameMatch::Unlisted && rank.availability != Availability::Excluded
             });
-            let best = fits.map(|fit| fit.name).min()?;
+            let best = ranks.map(|rank| rank.name).min()?;
             (asleep.seconds() >= MIN_SLEEP_SECONDS).then_some((best, asleep.seconds(), id))
         });
-        // If several fit equally well, it is the one that fell asleep last.
-        fits.min().map(|(.., id)| id)
+        // If several have the same rank, it is the one that fell asleep last.
+        ranks.min().map(|(.., id)| id)
     }
 }

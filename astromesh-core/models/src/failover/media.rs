@@ -100,7 +100,7 @@ impl MediaStream {
             .replace(
                 &mut self.body,
                 &request,
-                call.patience(&request),
+                call.search_timeout(&request),
                 lost,
                 &mut exemption,
             )

@@ -2,7 +2,7 @@
 
 use crate::call::ModelCall;
 use crate::endpoint::error_response::error_message;
-use crate::fit::ServerFit;
+use crate::fit::ServerRank;
 use crate::names::NameMatch;
 use crate::request::Wanted;
 use crate::{ApiFormat, ModelRequest};
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long another server is looked for. The only one may start again meanwhile.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pauses between two looks. They double.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
@@ -88,11 +88,11 @@ impl ModelCall {
         &self,
         broken: &mut Body,
         request: &ModelRequest,
-        patience: Duration,
+        search_timeout: Duration,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Routed, String> {
-        let asking = self.ask_for_rest(request, patience, lost, exemption);
+        let asking = self.ask_for_rest(request, search_timeout, lost, exemption);
         let routed = keep_briefly(broken, asking).await?;
         let headers = routed.response.headers();
         if !is_stream(headers) {
@@ -111,10 +111,10 @@ impl ModelCall {
         let others = models.router.inventory.others();
         let is_listed = |name: NameMatch| name != NameMatch::Unlisted;
         let is_present = |wanted: &Wanted| {
-            let own = models.providers_for(self.sender.is_local).fit(wanted);
+            let own = models.providers_for(self.sender.is_local).rank(wanted);
             let names = [
-                own.map(|fit| fit.best.name),
-                models.nodes.fits(&others, wanted).best_present_name,
+                own.map(|rank| rank.best.name),
+                models.nodes.ranks(&others, wanted).best_present_name,
             ];
             names.into_iter().flatten().any(is_listed)
         };
@@ -126,18 +126,18 @@ impl ModelCall {
             // A node that has left may be restarting, and no paid service gets the request meanwhile.
             let servers = others.removed().flat_map(|node| &node.models);
             servers
-                .filter_map(|server| ServerFit::of(server, &wanted))
-                .any(|fit| is_listed(fit.name))
+                .filter_map(|server| ServerRank::of(server, &wanted))
+                .any(|rank| is_listed(rank.name))
         };
         !has_failover || request.continuation_obstacle.is_some()
     }
 
     /// How long a server is looked for that takes `request` after a failure.
-    pub(super) fn patience(&self, request: &ModelRequest) -> Duration {
+    pub(super) fn search_timeout(&self, request: &ModelRequest) -> Duration {
         if self.is_plain_retry(request) {
             LISTING
         } else {
-            PATIENCE
+            SEARCH_TIMEOUT
         }
     }
 
@@ -145,12 +145,12 @@ impl ModelCall {
     pub(super) async fn ask_for_rest(
         &self,
         request: &ModelRequest,
-        patience: Duration,
+        search_timeout: Duration,
         lost: Option<LostNode>,
         exemption: &mut BudgetExemption,
     ) -> Result<Routed, String> {
         let retries = &self.models.router.retries;
-        let mut search = Search::new(patience);
+        let mut search = Search::new(search_timeout);
         loop {
             let mut is_at_limit = false;
             let response = match retries.may_retry(lost.as_ref(), exemption).await {
@@ -228,7 +228,7 @@ mod tests {
     /// With which status the search for another server ends if it gets these, the last of them again and again, and after how many
     /// seconds.
     async fn search(statuses: &[u16]) -> (u16, u64) {
-        let (mut search, mut looks) = (Search::new(PATIENCE), 0);
+        let (mut search, mut looks) = (Search::new(SEARCH_TIMEOUT), 0);
         loop {
             let status = statuses[looks.min(statuses.len() - 1)];
             let code = StatusCode::from_u16(status).expect("a status");

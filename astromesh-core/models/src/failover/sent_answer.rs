@@ -255,7 +255,7 @@ impl SentAnswer {
         // No text is as long as that.
         self.has_media |= !long.is_empty();
         if self.seam.is_some() {
-            match self.fit(&whole, *outcome == AnswerOutcome::Complete) {
+            match self.rank(&whole, *outcome == AnswerOutcome::Complete) {
                 Passed::Events(fitted) => whole = fitted,
                 other => return other,
             }
@@ -338,7 +338,7 @@ impl SentAnswer {
     }
 
     /// Makes events of the rest a part of the answer.
-    fn fit(&mut self, events: &[u8], is_complete: bool) -> Passed {
+    fn rank(&mut self, events: &[u8], is_complete: bool) -> Passed {
         let mut fitted = String::new();
         for mut event in self.framing.read(events) {
             let has_text = !self.text.is_empty();

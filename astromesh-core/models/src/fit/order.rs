@@ -8,12 +8,12 @@
 //! | [`for_node`] | The fallback stands for their node, so other nodes see that the node may cost money now. |
 //! | [`among_nodes`] | A node with the fallback comes before one that has only the degraded server, and after a ready local one. |
 
-use crate::fit::ServerFit;
+use crate::fit::ServerRank;
 use crate::health::breaker::circuit::Availability::{CircuitOpen, Degraded, Excluded, Ready};
 use astromesh_router::penalty;
 
 /// The place of a server among those of its node.
-pub(crate) fn among_servers(server: &ServerFit) -> u8 {
+pub(crate) fn among_servers(server: &ServerRank) -> u8 {
     match (server.availability, server.is_fallback) {
         (Ready, false) => 0,
         (Degraded, false) => 1,
@@ -25,13 +25,13 @@ pub(crate) fn among_servers(server: &ServerFit) -> u8 {
 }
 
 /// The key by which one server comes to stand for its node.
-pub(super) fn for_node(server: &ServerFit) -> impl Ord + use<> {
+pub(super) fn for_node(server: &ServerRank) -> impl Ord + use<> {
     (server.name, server.availability, server.is_fallback)
 }
 
 /// The penalty of the node for which this `server` stands. The functions say whether another node is better for such a reason.
 pub(crate) fn among_nodes(
-    server: &ServerFit,
+    server: &ServerRank,
     is_other_unpaid: impl FnOnce() -> bool,
     has_other_better_window: impl FnOnce() -> bool,
 ) -> u8 {

@@ -8,7 +8,7 @@
 
 use crate::ModelRequest;
 use crate::call::ModelCall;
-use crate::fit::ServerFit;
+use crate::fit::ServerRank;
 use crate::health::breaker::circuit::Availability;
 use astromesh_core::api::{ATTEMPTS_HEADER, PROVIDER_HEADER};
 use astromesh_core::config::settings::Service;
@@ -122,7 +122,7 @@ impl ModelCall {
         routed.response.status() == StatusCode::TOO_MANY_REQUESTS && !is_from_fallback
     }
 
-    /// The name of the fallback provider that fits the request best, on any reachable node.
+    /// The name of the fallback provider with the best rank for the request, on any reachable node.
     async fn best_fallback(&self, request: &ModelRequest) -> Option<String> {
         let target = self.target(request).await.ok()?;
         let nodes = self.models.router.network.nodes_with(Service::Inference);
@@ -138,13 +138,13 @@ impl ModelCall {
             .filter(|(id, ..)| is_reachable(*id))
             .flat_map(|(_, node, _)| &node.models);
         let fallbacks = own.iter().chain(others).filter(|server| server.fallback);
-        let fits =
-            fallbacks.filter_map(|server| Some((ServerFit::of(server, &target.wanted)?, server)));
+        let ranks =
+            fallbacks.filter_map(|server| Some((ServerRank::of(server, &target.wanted)?, server)));
         // A server with a worse match for the name would answer with another model.
-        let usable = fits.filter(|(fit, _)| {
-            fit.name <= target.worst_name && fit.availability != Availability::Excluded
+        let usable = ranks.filter(|(rank, _)| {
+            rank.name <= target.worst_name && rank.availability != Availability::Excluded
         });
-        let (_, best) = usable.min_by_key(|(fit, _)| *fit)?;
+        let (_, best) = usable.min_by_key(|(rank, _)| *rank)?;
         Some(best.name.clone())
     }
 

@@ -3,7 +3,7 @@
 use crate::forwarding::reservations;
 use crate::names::NameMatch;
 use crate::request::Wanted;
-use crate::routing::nodes::NodeFits;
+use crate::routing::nodes::NodeRanks;
 use crate::{ApiFormat, ModelRequest, Models, Providers};
 use astromesh_core::api::{SlotTarget, WantedModel};
 use astromesh_core::http::response::{Response, forbid_retry};
@@ -27,8 +27,8 @@ pub(super) struct ModelTarget<'a> {
     pub(super) is_local: bool,
     pub(super) request: Cow<'a, ModelRequest>,
     pub(super) wanted: Wanted,
-    /// How well the other nodes fit.
-    pub(super) fits: Mutex<NodeFits>,
+    /// The ranks of the other nodes.
+    pub(super) ranks: Mutex<NodeRanks>,
     /// Servers that list the model worse would answer with another one.
     pub(super) worst_name: NameMatch,
     /// Whether the gateway knows no server of the model, and this node knows one on another node.
@@ -62,7 +62,7 @@ impl Target for ModelTarget<'_> {
         let is_shared_here = self
             .providers()
             .has_shared_context(&self.wanted, self.worst_name);
-        if is_shared_here || self.fits.lock().has_shared_context {
+        if is_shared_here || self.ranks.lock().has_shared_context {
             model.prompt_bytes = Some(reservations::size_class(self.request.prompt_bytes()));
         }
         SlotTarget::Model(model)

@@ -3,7 +3,7 @@
 //! Each rule that spares a server, or leaves one, asks here. So it does the same whether the servers stand behind one node or behind several.
 
 use crate::Providers;
-use crate::fit::ServerFit;
+use crate::fit::ServerRank;
 use crate::names::NameMatch;
 use crate::request::Wanted;
 use crate::routing::nodes::ModelNodes;
@@ -59,10 +59,11 @@ impl Alternatives {
             true => worst.min(NameMatch::Variant),
             false => worst,
         };
-        let counts = |fit: &ServerFit| fit.is_ready() && fit.name <= worst && need.is_met_by(fit);
+        let counts =
+            |rank: &ServerRank| rank.is_ready() && rank.name <= worst && need.is_met_by(rank);
         let is_here = || {
-            let mut own = self.providers.fitting(wanted, worst);
-            own.any(|(provider, fit)| counts(&fit) && !except.has_provider(provider.name()))
+            let mut own = self.providers.ranked(wanted, worst);
+            own.any(|(provider, rank)| counts(&rank) && !except.has_provider(provider.name()))
                 || self.providers.has_echo(wanted)
         };
         let Some((router, nodes)) = self.nodes.as_ref().filter(|_| need.may_be_elsewhere()) else {
@@ -78,12 +79,12 @@ impl Alternatives {
             return false;
         }
         router.inventory.need();
-        let fits = nodes.fits(&router.inventory.others(), wanted);
+        let ranks = nodes.ranks(&router.inventory.others(), wanted);
         candidates.iter().any(|node| {
-            let fit = || nodes.fit(&fits, node.id(), wanted);
+            let rank = || nodes.rank(&ranks, node.id(), wanted);
             !node.is_local
                 && can_take_over(&node)
-                && fit().is_some_and(|fit| counts(&fit.best))
+                && rank().is_some_and(|rank| counts(&rank.best))
                 && !except.has_node(node.id())
         })
     }
@@ -104,12 +105,12 @@ impl Except<'_> {
 }
 
 impl Need {
-    fn is_met_by(self, fit: &ServerFit) -> bool {
+    fn is_met_by(self, rank: &ServerRank) -> bool {
         match self {
             Self::Any => true,
-            Self::Unpaid => !fit.is_paid_fallback(),
-            Self::SameKindHere { uses_tls } => fit.uses_tls == uses_tls,
-            Self::LoadedHere => fit.warm_up == 0,
+            Self::Unpaid => !rank.is_paid_fallback(),
+            Self::SameKindHere { uses_tls } => rank.uses_tls == uses_tls,
+            Self::LoadedHere => rank.warm_up == 0,
         }
     }
 

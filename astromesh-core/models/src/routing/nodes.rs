@@ -1,11 +1,11 @@
-//! How well the other nodes fit a request, by their lists of servers, and by how earlier requests to them ended.
+//! The ranks of the other nodes for a request, by their lists of servers, and by how earlier requests to them ended.
 //!
 //! The lists decide which node is tried first, not whether a model exists: a server may have gained or lost it since. A node that
 //! lacks it answers 404, and the next one gets the request.
 
 pub(crate) mod quote_memory;
 
-use crate::fit::NodeFit;
+use crate::fit::NodeRank;
 use crate::fit::vectors::VectorSources;
 use crate::health::breaker::circuit::Availability;
 use crate::health::record::HealthRecord;
@@ -21,11 +21,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// How well the other nodes fit a request.
+/// The ranks of the other nodes for a request.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NodeFits {
+pub(crate) struct NodeRanks {
     /// `None` for a node that lacks the model.
-    by_node: Arc<BTreeMap<NodeId, Option<NodeFit>>>,
+    by_node: Arc<BTreeMap<NodeId, Option<NodeRank>>>,
     /// The best name by which any server has the model, also of nodes that are down or were removed. `None` if nobody has it.
     pub(crate) best_name: Option<NameMatch>,
     /// The same for the present members.
@@ -48,27 +48,27 @@ pub(crate) struct ModelNodes {
     pub(crate) quotes: QuoteMemory,
 }
 
-/// The fits for recent requests, as long as the lists stay the same.
+/// The ranks for recent requests, as long as the lists stay the same.
 #[derive(Debug, Default)]
 struct Recent {
     /// The version of the lists.
     version: u64,
-    fits: HashMap<Wanted, NodeFits>,
+    ranks: HashMap<Wanted, NodeRanks>,
 }
 
-impl NodeFits {
+impl NodeRanks {
     /// The nodes with a list.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
         self.by_node.keys()
     }
 
     fn new(others: &OtherNodes, wanted: &Wanted) -> Self {
-        let fits = others.lists().map(|(id, node, is_current)| {
-            let fit = NodeFit::of_list(node, is_current, wanted);
-            (id.clone(), fit)
+        let ranks = others.lists().map(|(id, node, is_current)| {
+            let rank = NodeRank::of_list(node, is_current, wanted);
+            (id.clone(), rank)
         });
-        let by_node: BTreeMap<_, _> = fits.collect();
-        let names = by_node.values().flatten().map(|fit| fit.best.name);
+        let by_node: BTreeMap<_, _> = ranks.collect();
+        let names = by_node.values().flatten().map(|rank| rank.best.name);
         let removed = others.removed().flat_map(|node| &node.models);
         let removed = removed.filter_map(|server| Some(names::find(server, &wanted.model)?.0));
         let mixed = others.lists().filter(|(_, node, _)| {
@@ -84,7 +84,7 @@ impl NodeFits {
                 server.shares_context && names::find(server, &wanted.model).is_some()
             }),
             has_default_window: (by_node.values().flatten())
-                .any(|fit| fit.best.default_window.is_some()),
+                .any(|rank| rank.best.default_window.is_some()),
             mixed: Arc::new(mixed.map(|(id, ..)| id.clone()).collect()),
             best_present_name: names.clone().min(),
             best_name: names.chain(removed).min(),
@@ -101,37 +101,37 @@ impl NodeFits {
 }
 
 impl ModelNodes {
-    /// How well the other nodes fit a request.
-    pub(crate) fn fits(&self, others: &OtherNodes, wanted: &Wanted) -> NodeFits {
+    /// The ranks of the other nodes for a request.
+    pub(crate) fn ranks(&self, others: &OtherNodes, wanted: &Wanted) -> NodeRanks {
         let mut recent = self.recent.lock();
-        if recent.version != others.version() || recent.fits.len() >= MAX_REMEMBERED {
+        if recent.version != others.version() || recent.ranks.len() >= MAX_REMEMBERED {
             recent.version = others.version();
-            recent.fits.clear();
+            recent.ranks.clear();
         }
-        let fits = recent.fits.get(wanted).cloned();
-        fits.unwrap_or_else(|| {
-            let fits = NodeFits::new(others, wanted);
-            recent.fits.insert(wanted.clone(), fits.clone());
-            fits
+        let ranks = recent.ranks.get(wanted).cloned();
+        ranks.unwrap_or_else(|| {
+            let ranks = NodeRanks::new(others, wanted);
+            recent.ranks.insert(wanted.clone(), ranks.clone());
+            ranks
         })
     }
 
-    /// How well a node fits now. A node without a list may have anything.
-    pub(crate) fn fit(&self, fits: &NodeFits, id: &NodeId, wanted: &Wanted) -> Option<NodeFit> {
-        let known = fits.by_node.get(id).copied();
-        let mut fit = known.unwrap_or(Some(NodeFit::UNKNOWN))?;
+    /// The present rank of a node. A node without a list may have anything.
+    pub(crate) fn rank(&self, ranks: &NodeRanks, id: &NodeId, wanted: &Wanted) -> Option<NodeRank> {
+        let known = ranks.by_node.get(id).copied();
+        let mut rank = known.unwrap_or(Some(NodeRank::UNKNOWN))?;
         self.history(id).read(|breaker| {
             // Between nodes, nobody is excluded: another gateway may have reached the limit.
             let availability = breaker.availability(wanted, Instant::now());
-            fit.best.availability = fit
+            rank.best.availability = rank
                 .best
                 .availability
                 .max(availability.min(Availability::CircuitOpen));
-            if fit.best.swap > 0 {
-                fit.best.swap = breaker.swap(&wanted.model);
+            if rank.best.swap > 0 {
+                rank.best.swap = breaker.swap(&wanted.model);
             }
         });
-        Some(fit)
+        Some(rank)
     }
 
     /// How earlier requests to a node ended.

@@ -135,11 +135,12 @@ impl Silence<'_> {
             return None;
         }
         let timeout = experience.timeout();
-        let patience = match self.strength(experience, capacity(&probed.wanted.model), probed)? {
-            Strength::Strong => Some(timeout),
-            Strength::Doubtful => Some(timeout.max(DOUBTFUL_TIMEOUT)),
-            Strength::Weak => None,
-        };
+        let probe_timeout =
+            match self.strength(experience, capacity(&probed.wanted.model), probed)? {
+                Strength::Strong => Some(timeout),
+                Strength::Doubtful => Some(timeout.max(DOUBTFUL_TIMEOUT)),
+                Strength::Weak => None,
+            };
         let sent = blockers.iter().map(|request| request.sent);
         let prefills: Duration = prompts().map(|it| experience.longest_prefill(it)).sum();
         let start = sent.fold(self.since, Instant::max);
@@ -153,7 +154,8 @@ impl Silence<'_> {
             probed: probed.clone(),
             avoid_at: now + timeout,
             reading_end: reading_ends.max().unwrap_or(self.since),
-            stall_at: patience.map(|patience| (now + patience).max(start + prefills + timeout)),
+            stall_at: probe_timeout
+                .map(|probe_timeout| (now + probe_timeout).max(start + prefills + timeout)),
             follows_departures: false,
         })
     }

@@ -44,20 +44,20 @@ impl Providers {
             servers = self.first_choice(wanted, worst);
         } else {
             servers.extend(
-                self.fitting(wanted, worst)
-                    .filter(|(it, fit)| fit.is_ready() || wait_left(it).is_some()),
+                self.ranked(wanted, worst)
+                    .filter(|(it, rank)| rank.is_ready() || wait_left(it).is_some()),
             );
         }
         let mut queues = SlotQueues::default();
         let Some((is_fallback, least)) = servers
             .iter()
-            .map(|(_, fit)| (fit.is_fallback, fit.warm_up))
+            .map(|(_, rank)| (rank.is_fallback, rank.warm_up))
             .min()
         else {
             return self.has_echo(wanted).then_some(queues);
         };
-        for (provider, fit) in servers {
-            if fit.is_fallback == is_fallback
+        for (provider, rank) in servers {
+            if rank.is_fallback == is_fallback
                 && let Some(places) =
                     provider.places(wanted.api, &wanted.model, model.many_texts, client)
             {
@@ -65,7 +65,7 @@ impl Providers {
                 offer.size = places
                     .context
                     .size(|| model.prompt_bytes.unwrap_or(0), model.respects_guess);
-                offer.after = WAIT_BEFORE_LOADING * (fit.warm_up - least);
+                offer.after = WAIT_BEFORE_LOADING * (rank.warm_up - least);
                 offer.paused_for = wait_left(provider).unwrap_or_default();
                 queues.servers.push(offer);
                 queues.is_half_open |= provider.health.is_open_or_half_open(wanted);
@@ -76,7 +76,7 @@ impl Providers {
 
     /// Whether a server with the model has shown that its slots share one context.
     pub(crate) fn has_shared_context(&self, wanted: &Wanted, worst: NameMatch) -> bool {
-        self.fitting(wanted, worst)
+        self.ranked(wanted, worst)
             .any(|(provider, _)| provider.slots.shares_context())
     }
 
@@ -123,8 +123,8 @@ impl Providers {
         for (provider, (_, requests)) in self.providers.iter().zip(self.servers.loads()) {
             if requests > 0
                 && provider
-                    .fit(wanted, Instant::now())
-                    .is_none_or(|fit| fit.name > worst)
+                    .rank(wanted, Instant::now())
+                    .is_none_or(|rank| rank.name > worst)
             {
                 load += requests;
             }
@@ -135,8 +135,10 @@ impl Providers {
     /// The servers that get requests for `wanted` first: none that would have to load the model, if there are others.
     fn preferred(&self, wanted: &Wanted, worst: NameMatch) -> Vec<&Arc<Provider>> {
         let servers = self.first_choice(wanted, worst);
-        let least = servers.iter().map(|(_, fit)| fit.warm_up).min();
-        let preferred = servers.iter().filter(|(_, fit)| Some(fit.warm_up) == least);
+        let least = servers.iter().map(|(_, rank)| rank.warm_up).min();
+        let preferred = servers
+            .iter()
+            .filter(|(_, rank)| Some(rank.warm_up) == least);
         preferred.map(|(provider, _)| *provider).collect()
     }
 

@@ -201,11 +201,11 @@ mod tests {
             provider.catalog.store_list(Ok(list));
         }
         let wanted = Wanted::chat(wanted);
-        let best = providers.fit(&wanted).expect("a server fits").best;
+        let best = providers.rank(&wanted).expect("a server fits").best;
         let mut names = Vec::new();
-        for (provider, fit) in providers.fitting(&wanted, NameMatch::Unlisted) {
-            if fit.name == best.name
-                && providers.is_fallback(provider, fit.name) == best.is_fallback
+        for (provider, rank) in providers.ranked(&wanted, NameMatch::Unlisted) {
+            if rank.name == best.name
+                && providers.is_fallback(provider, rank.name) == best.is_fallback
             {
                 names.push(provider.name());
             }
