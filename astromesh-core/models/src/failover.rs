@@ -7,9 +7,9 @@ mod media;
 mod search;
 mod sent_answer;
 
-use crate::answer::events::body_of;
-use crate::call::ModelCall;
-use crate::request::token_limits::lowest_limit;
+use crate::formats::answer::events::body_of;
+use crate::formats::request::token_limits::lowest_limit;
+use crate::service::call::ModelCall;
 use crate::{ModelRequest, Models};
 use astromesh_core::api::AttemptOutcome;
 use astromesh_core::api::{CONTINUES_HEADER, TOKENS_BEFORE_HEADER};

@@ -3,7 +3,7 @@
 
 use super::sent_answer::{SentAnswer, has_value};
 use crate::ModelRequest;
-use crate::request::token_limits::{lower_limits, lowest_limit, num_predict};
+use crate::formats::request::token_limits::{lower_limits, lowest_limit, num_predict};
 use astromesh_core::json_object::JsonObject;
 use astromesh_core::json_tree::replace_lone_surrogates;
 use astromesh_core::model_api::ModelApi;

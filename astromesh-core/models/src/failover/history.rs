@@ -1,7 +1,7 @@
 //! The failovers of one answer so far, and whether its text has advanced since the last one. Only then does its
 //! [ledger](astromesh_router::RunLedger) begin anew.
 
-use crate::request::continuation::MIN_PROGRESS;
+use crate::formats::request::continuation::MIN_PROGRESS;
 
 pub(super) struct Failovers {
     /// With so many tokens, the text has advanced.

@@ -2,8 +2,8 @@
 //! nothing of it.
 
 use super::{is_timeout, source};
-use crate::answer::events::body_of;
-use crate::call::ModelCall;
+use crate::formats::answer::events::body_of;
+use crate::service::call::ModelCall;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;

@@ -1,10 +1,10 @@
 //! The search for a server that continues an answer.
 
-use crate::call::ModelCall;
-use crate::endpoint::error_response::error_message;
-use crate::fit::ServerRank;
-use crate::names::NameMatch;
-use crate::request::Wanted;
+use crate::formats::names::NameMatch;
+use crate::formats::request::Wanted;
+use crate::ranking::ServerRank;
+use crate::server::endpoint::error_response::error_message;
+use crate::service::call::ModelCall;
 use crate::{ApiFormat, ModelRequest};
 use astromesh_core::api::{INFERENCE_NODE_HEADER, PROVIDER_HEADER};
 use astromesh_core::http::response::{Response, is_stream};

@@ -12,7 +12,7 @@ mod responses;
 pub(super) use follow::has_value;
 
 use crate::ApiFormat;
-use crate::answer::events::Framing;
+use crate::formats::answer::events::Framing;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::{AnswerOutcome, Objection};
 use astromesh_core::model_api::answer_reader::TextAnswer;

@@ -15,7 +15,7 @@ pub(crate) mod queries;
 #[cfg(test)]
 mod tests;
 
-use crate::request::Wanted;
+use crate::formats::request::Wanted;
 use astromesh_core::api::PauseScope;
 use breakdowns::Breakdowns;
 use circuit::{Availability, Backoff, Cause, Circuit};

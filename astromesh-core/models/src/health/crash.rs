@@ -6,13 +6,13 @@
 //! crashes the runner counts as an error, and can cause a reload with each attempt. That is the
 //! price for retrying the errors that a server survives.
 
-use crate::catalog::model_list::ListError;
-use crate::endpoint::CHECK_TIMEOUT;
-use crate::endpoint::client::ProviderClient;
-use crate::endpoint::no_answer::NoAnswerKind;
+use crate::formats::request::Wanted;
 use crate::health::Health;
 use crate::health::breaker::event::Event;
-use crate::request::Wanted;
+use crate::server::catalog::model_list::ListError;
+use crate::server::endpoint::CHECK_TIMEOUT;
+use crate::server::endpoint::client::ProviderClient;
+use crate::server::endpoint::no_answer::NoAnswerKind;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use astromesh_router::RunFailure;
 use std::sync::atomic::Ordering;
@@ -95,9 +95,9 @@ impl Health {
 mod tests {
     use super::*;
     use crate::Halt;
-    use crate::catalog::model_list;
-    use crate::endpoint::client::SimulatedNetwork;
-    use crate::provider::Provider;
+    use crate::sending::Provider;
+    use crate::server::catalog::model_list;
+    use crate::server::endpoint::client::SimulatedNetwork;
     use astromesh_core::config::settings::{HttpLimits, ProviderKind, ProviderSettings};
     use astromesh_core::http::{Body, HttpError, full};
     use futures_util::future::BoxFuture;

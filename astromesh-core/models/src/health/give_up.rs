@@ -3,9 +3,9 @@
 //! Ending a request helps only if another server can take it over. Otherwise the client loses nothing by waiting, since the server may
 //! only be slow.
 
+use crate::formats::request::Wanted;
 use crate::health::Health;
 use crate::health::breaker::queries::Outage;
-use crate::request::Wanted;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

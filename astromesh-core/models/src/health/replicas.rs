@@ -1,8 +1,8 @@
 //! The health of each model of one server, by how its requests have ended.
 
-use crate::endpoint::no_answer::{NoAnswer, NoAnswerKind};
+use crate::formats::names::{self, NameMatch};
 use crate::health::verdict::{CallOutcome, Verdict};
-use crate::names::{self, NameMatch};
+use crate::server::endpoint::no_answer::{NoAnswer, NoAnswerKind};
 use astromesh_core::api::{ModelServer, ReplicaReport};
 use astromesh_telemetry::replica_log::{ReplicaLog, ReplicaRun, RunEnding};
 use hyper::HeaderMap;

@@ -1,7 +1,7 @@
 //! The model servers of a scenario: how long they take, when they load a model, and how they fail.
 
 use super::ledger::{Ledger, Question};
-use crate::endpoint::client::SimulatedNetwork;
+use crate::server::endpoint::client::SimulatedNetwork;
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{Body, ConnectError, HttpError};
 use futures_util::future::BoxFuture;

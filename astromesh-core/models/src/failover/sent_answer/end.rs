@@ -1,7 +1,7 @@
 //! How much of the end of an answer the client has. After the reason of the end, a cut takes nothing from the text, and another
 //! server could only add a second end.
 
-use crate::answer::events::Framing;
+use crate::formats::answer::events::Framing;
 use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::chat_completions::{DONE, has_finish_reason};
 use astromesh_core::model_api::responses::is_end_of_response;

@@ -3,9 +3,9 @@
 //! A failed request may be the reason itself, so only different requests that fail in a row raise suspicion. Where a fallback costs money,
 //! the node's own probe then decides, and can acquit the server. Elsewhere the suspicion stands.
 
+use crate::formats::names;
+use crate::formats::request::ModelRequest;
 use crate::health::breaker::event::Suspicion;
-use crate::names;
-use crate::request::ModelRequest;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use std::collections::BTreeMap;
 

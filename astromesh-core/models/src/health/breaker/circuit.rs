@@ -1,8 +1,8 @@
 //! One circuit of a server: which requests a fault concerns, and for how long they go elsewhere first.
 
+use crate::formats::names;
+use crate::formats::request::Wanted;
 use crate::health::breaker::event::Fault;
-use crate::names;
-use crate::request::Wanted;
 use astromesh_core::api::PauseScope;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
 //! What happens at a server, and what its circuit breaker wants done about that.
 
-use crate::request::Wanted;
+use crate::formats::request::Wanted;
 use astromesh_core::api::PauseScope;
 use astromesh_core::model_api::server_error::ErrorSubject;
 use std::time::Duration;

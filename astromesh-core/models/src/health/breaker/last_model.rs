@@ -1,6 +1,6 @@
 //! Which model a server has in its memory, as far as its requests tell.
 
-use crate::names;
+use crate::formats::names;
 use std::time::Duration;
 use tokio::time::Instant;
 

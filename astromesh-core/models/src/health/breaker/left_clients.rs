@@ -1,6 +1,6 @@
 //! The clients that have left a server without an answer. Their next try goes elsewhere.
 
-use crate::request::ModelRequest;
+use crate::formats::request::ModelRequest;
 use std::time::Duration;
 use tokio::time::Instant;
 

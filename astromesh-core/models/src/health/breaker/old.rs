@@ -7,7 +7,7 @@ mod record;
 use super::CircuitBreaker;
 use super::event::{Effects, EngineState, Event, Fault, News, ProbeResult, Suspicion};
 use crate::ModelRequest;
-use crate::request::Wanted;
+use crate::formats::request::Wanted;
 use astromesh_core::api::PauseScope;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::server_error::ErrorSubject;

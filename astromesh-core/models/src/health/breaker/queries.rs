@@ -1,9 +1,9 @@
 //! What routing, other nodes and people learn from a circuit breaker.
 
+use crate::formats::names;
+use crate::formats::request::{ModelRequest, Wanted};
 use crate::health::breaker::CircuitBreaker;
 use crate::health::breaker::circuit::{Availability, Cause, Circuit};
-use crate::names;
-use crate::request::{ModelRequest, Wanted};
 use astromesh_core::api::PauseScope;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -6,8 +6,8 @@
 
 use super::super::last_model::LastModel;
 use super::super::left_clients::LeftClients;
-use crate::names;
-use crate::request::{ModelRequest, Wanted};
+use crate::formats::names;
+use crate::formats::request::{ModelRequest, Wanted};
 use astromesh_core::api::PauseScope;
 use maia::selector::Changes;
 use parking_lot::Mutex;

@@ -1,0 +1,177 @@
+//! The one attempt that a request can get after its [ledger](astromesh_router::RunLedger) has reached a limit.
+//!
+//! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
+//! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, a node that has only paused gets it.
+//!
+//! Below the limits, it goes back to a server that the request has left for its silence. Nobody knows beforehand that the other
+//! servers refuse a request, or that the retry budget is empty.
+
+use crate::ModelRequest;
+use crate::health::breaker::circuit::Availability;
+use crate::ranking::ServerRank;
+use crate::service::call::ModelCall;
+use astromesh_core::api::{ATTEMPTS_HEADER, PROVIDER_HEADER};
+use astromesh_core::config::settings::Service;
+use astromesh_core::http::response::Response;
+use astromesh_core::http::{empty, full, read_bounded};
+use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
+use astromesh_core::text::excerpt;
+use astromesh_router::{Routed, SilentServer, can_take_over};
+use hyper::StatusCode;
+use maia::NodeId;
+use std::mem::replace;
+
+/// The longest body with which a node ends a request: an unfinished answer that it has held, and the last part of it.
+const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
+
+impl ModelCall {
+    /// Returns the result of the last attempt, or the `failure` if there is none.
+    pub(super) async fn try_last_attempt(
+        &self,
+        request: &ModelRequest,
+        mut failure: Routed,
+    ) -> Routed {
+        if self.ledger.may_use_fallback()
+            && !self.sender.origin.is_node()
+            && let Some(provider) = self.best_fallback(request).await
+        {
+            self.release_slot(&mut failure, request).await;
+            let mut request = request.clone();
+            request.provider = Some(provider);
+            return self.route_again(&request, None, failure).await;
+        }
+        if let Some(node) = self.ledger.silent_node() {
+            self.release_slot(&mut failure, request).await;
+            if self.models.router.retries.has_only_paused(&node).await {
+                return self.route_again(request, Some(&node), failure).await;
+            }
+        }
+        failure
+    }
+
+    /// The silent server that gets the request again, if it has ended as `routed`.
+    pub(super) fn server_to_return_to(
+        &self,
+        request: &ModelRequest,
+        routed: &Routed,
+    ) -> Option<SilentServer> {
+        // Any other response of a server is its verdict on the request, such as the block of a guardrail.
+        let has_no_verdict = routed.node.is_none() || routed.response.status().is_server_error();
+        // The search for the rest of an answer comes back by itself.
+        let is_due = has_no_verdict
+            && request.continues.is_none()
+            && self.models.may_forward(self.sender.origin);
+        is_due.then(|| self.ledger.silent_server())?
+    }
+
+    /// Returns the result of the last attempt at this `server`, or the `failure` if that does not run the request.
+    pub(super) async fn return_to(
+        &self,
+        server: SilentServer,
+        request: &ModelRequest,
+        mut failure: Routed,
+    ) -> Routed {
+        self.release_slot(&mut failure, request).await;
+        let mut request = request.clone();
+        request.provider = Some(server.provider);
+        let node = server.node.as_ref().unwrap_or(&self.models.context.node.id);
+        self.route_again(&request, Some(node), failure).await
+    }
+
+    /// Sends the request to its provider, and to the `paused` node if there is one. Returns the earlier `failure` if no server runs it.
+    async fn route_again(
+        &self,
+        request: &ModelRequest,
+        paused: Option<&NodeId>,
+        failure: Routed,
+    ) -> Routed {
+        let earlier_attempts = attempts(&failure.response);
+        let (target, cause) = (
+            format!("model {:?}", excerpt(&request.model)),
+            "several model servers have failed",
+        );
+        self.models
+            .router
+            .retries
+            .log()
+            .log_retry(&self.head.headers, &target, cause, false);
+
+        let attempt = self.route_once(request, paused);
+        let (mut routed, has_failed) = self.ledger.with_last_attempt(attempt).await;
+        let all_attempts = attempts(&routed.response).saturating_add(earlier_attempts);
+        let has_survived = paused.is_some_and(|node| self.is_own_server_full(node, &routed));
+        if !routed.response.status().is_success() && !has_failed && !has_survived {
+            routed = failure;
+        }
+        routed
+            .response
+            .headers_mut()
+            .insert(ATTEMPTS_HEADER, all_attempts.into());
+        routed
+    }
+
+    /// Whether a `node` that has paused answers with 429. Its server has then survived, and the client may try again. The 429 of its
+    /// fallback does not show that, and would invite an SDK to repeat a deadly prompt.
+    fn is_own_server_full(&self, node: &NodeId, routed: &Routed) -> bool {
+        let provider = routed.response.headers().get(PROVIDER_HEADER);
+        let others = self.models.router.inventory.others();
+        let lists = others.lists().filter(|(id, ..)| *id == node);
+        let mut servers = lists.flat_map(|(_, list, _)| &list.models);
+        let is_from_fallback =
+            servers.any(|it| it.fallback && provider.is_some_and(|name| *name == it.name));
+        routed.response.status() == StatusCode::TOO_MANY_REQUESTS && !is_from_fallback
+    }
+
+    /// The name of the fallback provider with the best rank for the request, on any reachable node.
+    async fn best_fallback(&self, request: &ModelRequest) -> Option<String> {
+        let target = self.target(request).await.ok()?;
+        let nodes = self.models.router.network.nodes_with(Service::Inference);
+        let is_reachable = |id| {
+            nodes
+                .iter()
+                .any(|node| node.id() == id && can_take_over(&node))
+        };
+        let own = self.models.providers_for(self.sender.is_local).servers();
+        let others = self.models.router.inventory.others();
+        let others = others
+            .lists()
+            .filter(|(id, ..)| is_reachable(*id))
+            .flat_map(|(_, node, _)| &node.models);
+        let fallbacks = own.iter().chain(others).filter(|server| server.fallback);
+        let ranks =
+            fallbacks.filter_map(|server| Some((ServerRank::of(server, &target.wanted)?, server)));
+        // A server with a worse match for the name would answer with another model.
+        let usable = ranks.filter(|(rank, _)| {
+            rank.name <= target.worst_name && rank.availability != Availability::Excluded
+        });
+        let (_, best) = usable.min_by_key(|(rank, _)| *rank)?;
+        Some(best.name.clone())
+    }
+
+    /// Reads the body of a `failure` into memory. It holds a slot of its node, which the next attempt may need.
+    async fn release_slot(&self, failure: &mut Routed, request: &ModelRequest) {
+        let body = replace(failure.response.body_mut(), empty());
+        match read_bounded(body, MAX_FAILURE_BYTES).await {
+            Ok(body) => *failure.response.body_mut() = full(body),
+            Err(error) => {
+                let message = format!(
+                    "several model servers have failed, and the last error is lost: {error}"
+                );
+                let earlier_attempts = attempts(&failure.response);
+                failure.response = self.failure(request, &message).response;
+                failure
+                    .response
+                    .headers_mut()
+                    .insert(ATTEMPTS_HEADER, earlier_attempts.into());
+            }
+        }
+    }
+}
+
+/// How many nodes were tried for a response.
+fn attempts(response: &Response) -> u32 {
+    let count = response.headers().get(ATTEMPTS_HEADER);
+    count
+        .and_then(|count| count.to_str().ok()?.parse().ok())
+        .unwrap_or(0)
+}

@@ -1,0 +1,157 @@
+//! The models of all servers in the mesh.
+
+use crate::formats::names::{self, NameMatch};
+use crate::server::catalog::published_fields;
+use crate::service::LIST_TIMEOUT;
+use crate::service::call::ListRequest;
+use crate::{Models, Providers, Sender};
+use astromesh_core::api::{ModelList, ModelServer, NodeServers};
+use astromesh_core::config::settings::Service;
+use astromesh_router::{Need, RequestOrigin};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Models {
+    /// Whether a server of this node or another one lists the model `name`, also by an alias or a prefix. A server that takes any
+    /// name does not count. Waits briefly for the first lists of this node.
+    pub async fn is_listed(&self, name: &str) -> bool {
+        let providers = self.providers_here();
+        providers.refresh().await;
+        let lists_it = |server: &ModelServer| {
+            names::find(server, name).is_some_and(|(found, _)| found != NameMatch::Unlisted)
+        };
+        if providers.servers().iter().any(lists_it) {
+            return true;
+        }
+        let others = self.router.inventory.others();
+        let mut servers = others.lists().flat_map(|(_, list, _)| &list.models);
+        servers.any(lists_it)
+    }
+
+    /// Whether some server may answer a request for the model `name`, also with another model.
+    pub async fn may_answer(&self, name: &str) -> bool {
+        let providers = self.providers_here();
+        let nodes = self.nodes(RequestOrigin::Client, &providers, Need::Routing);
+        let (nodes, is_complete) = nodes.await;
+        let mut servers = nodes.iter().flat_map(|node| &node.models);
+        !is_complete || servers.any(|server| names::find(server, name).is_some())
+    }
+
+    /// Waits while this node may not know all members, until a server that `sender` may use `fits`.
+    pub(crate) async fn search(&self, sender: &Sender, fits: impl Fn(&ModelServer) -> bool) {
+        let is_found = || async {
+            let providers = self.providers_for(sender.is_local);
+            let others = self.router.inventory.others();
+            // A member that has gone meanwhile would hold up a request for lists.
+            if self.has(Service::Inference) && providers.servers().iter().any(&fits)
+                || others
+                    .lists()
+                    .any(|(_, node, _)| node.models.iter().any(&fits))
+            {
+                return true;
+            }
+            let (nodes, _) = self.nodes(sender.origin, &providers, Need::Routing).await;
+            nodes.iter().flat_map(|node| &node.models).any(&fits)
+        };
+        if self.may_forward(sender.origin) {
+            self.context.search(is_found).await;
+        }
+    }
+
+    /// Waits while this node may not know all members, until a server that `sender` may use has the model `name`.
+    pub async fn search_by_name(&self, sender: &Sender, name: &str) {
+        let has_it = |server: &ModelServer| names::find(server, name).is_some();
+        self.search(sender, has_it).await;
+    }
+
+    /// Returns the models of this node and, unless another node asks, those of all others.
+    pub async fn list(&self, wanted: &ListRequest) -> ModelList {
+        let may_miss_members = self.context.is_joining() || self.context.is_searching();
+        let providers = self.providers_for(wanted.sender.is_local);
+        let nodes = self.nodes(wanted.sender.origin, &providers, Need::Routing);
+        let (nodes, is_complete) = nodes.await;
+        let servers = nodes.iter().flat_map(|node| &node.models);
+        // A node would take an incomplete list as that of a server which accepts any name.
+        let is_complete = is_complete && !(may_miss_members && wanted.is_for_people());
+        let mut list = merge(&servers.collect::<Vec<_>>(), is_complete);
+        let models = |is_asleep| {
+            let nodes = nodes.iter().filter(move |node| node.asleep == is_asleep);
+            let servers = nodes.flat_map(|node| &node.models);
+            let models = servers.flat_map(|server| &server.models);
+            models.map(|model| &model.id).collect::<BTreeSet<_>>()
+        };
+        let asleep = models(true);
+        list.asleep = asleep
+            .difference(&models(false))
+            .map(|id| (*id).clone())
+            .collect();
+        list
+    }
+
+    /// The model servers of this node and, unless another node asks, those of all others. Also whether no list is missing.
+    pub(crate) async fn nodes(
+        &self,
+        origin: RequestOrigin,
+        providers: &Providers,
+        need: Need,
+    ) -> (Vec<Arc<NodeServers>>, bool) {
+        let mut nodes = Vec::new();
+        if self.has(Service::Inference) {
+            providers.refresh().await;
+            nodes.push(Arc::new(NodeServers {
+                models: providers.servers(),
+                ..NodeServers::default()
+            }));
+        }
+        let mut is_complete = true;
+        if !self.may_forward(origin) {
+            return (nodes, is_complete);
+        }
+        if self.context.mesh.is_none() && origin.is_node() {
+            let lists = self.router.queries.servers_of_peers(origin.hops()).await;
+            is_complete = lists.iter().all(Option::is_some);
+            nodes.extend(lists.into_iter().flatten().map(Arc::new));
+        } else {
+            let need = match self.context.mesh {
+                Some(_) => need,
+                None => Need::Missing,
+            };
+            self.router.queries.request_servers(need);
+            self.router.inventory.wait(LIST_TIMEOUT).await;
+            let others = self.router.inventory.others();
+            is_complete = others.is_complete();
+            let mesh = self.context.mesh.as_ref();
+            let lists = others.lists();
+            let lists = lists.filter(|(id, ..)| mesh.is_none_or(|mesh| !mesh.is_asleep(id)));
+            nodes.extend(lists.map(|(_, node, _)| Arc::clone(node)));
+            let asleep = mesh.filter(|_| !origin.is_node());
+            let asleep = asleep.map(|mesh| mesh.sleeping_servers());
+            nodes.extend(asleep.into_iter().flatten().map(Arc::new));
+        }
+        (nodes, is_complete)
+    }
+}
+
+/// The models of all servers.
+fn merge(servers: &[&ModelServer], is_complete: bool) -> ModelList {
+    let models = servers.iter().flat_map(|server| &server.models);
+    let mut list = ModelList::of(models.cloned().collect());
+    for model in &mut list.data {
+        // Another node may list further fields, such as the command line of llama.cpp with its token.
+        model.more = published_fields::of_listed(&model.more);
+    }
+    let prefixes = servers.iter().flat_map(|server| &server.prefixes);
+    list.prefixes = prefixes.cloned().collect();
+    list.prefixes.sort();
+    list.prefixes.dedup();
+    let is_ready = |server: &&ModelServer, model: &str| {
+        let listed = names::find(server, model);
+        let listed = listed.filter(|(name, _)| *name != NameMatch::Unlisted);
+        listed.is_some_and(|(_, name)| !server.unloaded.contains(name))
+    };
+    let unloaded = servers.iter().flat_map(|server| &server.unloaded);
+    let unloaded = unloaded.filter(|model| !servers.iter().any(|server| is_ready(server, model)));
+    list.unloaded = unloaded.cloned().collect();
+    list.incomplete = !is_complete || servers.iter().any(|server| server.incomplete);
+    list
+}
