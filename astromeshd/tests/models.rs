@@ -11,6 +11,7 @@ mod copies;
 mod cuts;
 mod direct_client;
 mod inference;
+mod layouts;
 mod llama_cpp_lists;
 mod long_requests;
 mod names;

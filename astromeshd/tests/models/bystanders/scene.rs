@@ -40,6 +40,7 @@ pub(crate) async fn with_trusted_tls(test: impl AsyncFnOnce(&TlsAcceptor)) {
         .args([
             "--exact",
             "--include-ignored",
+            "--nocapture",
             thread::current().name().unwrap(),
         ])
         .envs([
@@ -51,9 +52,10 @@ pub(crate) async fn with_trusted_tls(test: impl AsyncFnOnce(&TlsAcceptor)) {
         .unwrap();
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8_lossy(&text);
+    eprint!("{text}");
     assert!(
         output.status.success() && text.contains(" 1 passed"),
-        "{text}"
+        "the test has failed in its own process"
     );
 }
 
@@ -299,7 +301,7 @@ impl Scene {
 }
 
 /// A node for each list of providers.
-pub(super) async fn mesh(providers: &[&[String]]) -> Vec<Daemon> {
+pub(crate) async fn mesh(providers: &[&[String]]) -> Vec<Daemon> {
     let mut nodes: Vec<Daemon> = Vec::new();
     for (number, providers) in providers.iter().enumerate() {
         let mut node = TestNode::new(&format!("node-{number}")).in_mesh();
