@@ -9,8 +9,6 @@ pub(crate) mod circuit;
 pub(crate) mod event;
 mod last_model;
 mod left_clients;
-#[cfg(test)]
-mod old;
 pub(crate) mod queries;
 #[cfg(test)]
 mod tests;
