@@ -37,6 +37,8 @@ pub(crate) enum Need {
     Any,
     /// No paid fallback.
     Unpaid,
+    /// A fallback of any kind.
+    Fallback,
     /// A paid service or a local server, as this says, on this node. The router compares the refusals of nodes by itself.
     SameKindHere {
         uses_tls: bool,
@@ -64,7 +66,7 @@ impl Alternatives {
         let is_here = || {
             let mut own = self.providers.ranked(wanted, worst);
             own.any(|(provider, rank)| counts(&rank) && !except.has_provider(provider.name()))
-                || self.providers.has_echo(wanted)
+                || matches!(need, Need::Any) && self.providers.has_echo(wanted)
         };
         let Some((router, nodes)) = self.nodes.as_ref().filter(|_| need.may_be_elsewhere()) else {
             return is_here();
@@ -109,12 +111,13 @@ impl Need {
         match self {
             Self::Any => true,
             Self::Unpaid => !rank.is_paid_fallback(),
+            Self::Fallback => rank.is_fallback,
             Self::SameKindHere { uses_tls } => rank.uses_tls == uses_tls,
             Self::LoadedHere => rank.warm_up == 0,
         }
     }
 
     fn may_be_elsewhere(self) -> bool {
-        matches!(self, Self::Any | Self::Unpaid)
+        matches!(self, Self::Any | Self::Unpaid | Self::Fallback)
     }
 }

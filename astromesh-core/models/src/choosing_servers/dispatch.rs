@@ -11,7 +11,7 @@ use crate::formats::names::ECHO;
 use crate::formats::names::NameMatch;
 use crate::formats::request::Wanted;
 use crate::health::breaker::event::Event;
-use crate::health::give_up::HasOtherServer;
+use crate::health::give_up::{HasOtherServer, Successor};
 use crate::health::verdict::NextStep;
 use crate::sending::Provider;
 use crate::sending::send::Claim;
@@ -462,17 +462,26 @@ impl<'a> Dispatch<'a> {
         } = self.choices;
         let has_others = providers.providers.len() > 1;
         let (alternatives, tried) = (self.options.alternatives, &self.choices.tried);
+        let ledger = self.options.ledger;
+        let is_last_run = ledger.is_last_run();
+        let may_use_fallback =
+            is_last_run && ledger.may_use_fallback() && !providers.is_fallback(provider, worst);
+        let need = move |successor| match successor {
+            Successor::Any => Some(Need::Any),
+            Successor::Fallback => may_use_fallback.then_some(Need::Fallback),
+        };
         let claim = Claim {
             slot: &mut slot,
             // With one server and no mesh, nothing depends on the cache.
             remembers_prompt: self.options.is_in_mesh || has_others,
             has_paid_fallback: providers.has_paid_fallback(provider, wanted, worst),
             in_flight: server.load.begin(),
-            has_other_server: self.has_other_server(server.id()),
-            has_untried_server: &|| {
-                alternatives.any(wanted, worst, Except::Tried(tried), Need::Any)
+            has_other_server: self.has_other_server(server.id(), need),
+            has_untried_server: &|successor| {
+                let except = Except::Tried(tried);
+                need(successor).is_some_and(|need| alternatives.any(wanted, worst, except, need))
             },
-            is_last_run: self.options.ledger.is_last_run(),
+            is_last_run,
         };
         let was_down = provider.health.is_down(wanted);
         let was_failing = provider.health.is_open_or_half_open(wanted);
@@ -522,11 +531,16 @@ impl<'a> Dispatch<'a> {
     }
 
     /// Says for as long as an answer of this `server` lasts whether another one is ready.
-    fn has_other_server(&self, server: &NodeId) -> HasOtherServer {
+    fn has_other_server(
+        &self,
+        server: &NodeId,
+        need: impl Fn(Successor) -> Option<Need> + Send + Sync + 'static,
+    ) -> HasOtherServer {
         let (alternatives, worst) = (self.options.alternatives.clone(), self.choices.worst);
         let server = server.clone();
-        Arc::new(move |wanted| {
-            alternatives.any(wanted, worst, Except::Provider(server.as_str()), Need::Any)
+        Arc::new(move |wanted, successor| {
+            let except = Except::Provider(server.as_str());
+            need(successor).is_some_and(|need| alternatives.any(wanted, worst, except, need))
         })
     }
 

@@ -24,7 +24,15 @@ const STALLED_FOR: Duration = Duration::from_secs(120);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Says whether another server than the present one is ready for such a request, on this node or on another one.
-pub(crate) type HasOtherServer = Arc<dyn Fn(&Wanted) -> bool + Send + Sync>;
+pub(crate) type HasOtherServer = Arc<dyn Fn(&Wanted, Successor) -> bool + Send + Sync>;
+
+/// Which servers may get a request after the present one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Successor {
+    Any,
+    /// Only a fallback, with the one attempt beyond the limits.
+    Fallback,
+}
 
 /// How far a request has come at its server.
 #[derive(Clone, Copy, Debug)]
@@ -44,8 +52,8 @@ pub(crate) struct Waiting<'a> {
     pub(crate) phase: Phase,
     /// Whether the [limits of its runs](astromesh_router::RunLedger::is_last_run) would end it if this one failed now.
     pub(crate) is_last_run: bool,
-    /// Says whether another server can take it over.
-    pub(crate) can_move: &'a (dyn Fn() -> bool + Sync),
+    /// Says whether such a server can take it over.
+    pub(crate) can_move: &'a (dyn Fn(Successor) -> bool + Sync),
 }
 
 /// Why a request is given up.
@@ -97,18 +105,23 @@ fn judge(
     {
         return Some(GivenUp::Stopped);
     }
-    // The system of a frozen server keeps its connections open. On its last run, a request has only this server left that could answer.
+    // On its last run, a request has only this server and a fallback left that could answer.
+    let successor = match request.is_last_run {
+        true => Successor::Fallback,
+        false => Successor::Any,
+    };
+    // The system of a frozen server keeps its connections open.
     if let Phase::Sent(since) | Phase::Answering(since) = request.phase
         && answers_while_busy
         && (outage.unreachable_at).is_some_and(|at| at >= since + SILENCE)
-        && !request.is_last_run
-        && (request.can_move)()
+        && (request.can_move)(successor)
     {
         return Some(GivenUp::Silent);
     }
-    // A probe has shown that this server cannot answer, so the last run is no exception. A fallback may get one more attempt.
+    // A probe has shown that this server cannot answer, so the last run is no exception.
     let (since, reason) = outage.stall.as_ref()?;
-    (now >= *since + STALLED_FOR || (request.can_move)()).then(|| GivenUp::Stalled(reason.clone()))
+    (now >= *since + STALLED_FOR || (request.can_move)(Successor::Any))
+        .then(|| GivenUp::Stalled(reason.clone()))
 }
 
 #[cfg(test)]
@@ -135,7 +148,7 @@ mod tests {
         let (unsent, sent, answering) =
             (Phase::Unsent, Phase::Sent(start), Phase::Answering(start));
         let never = None;
-        // After how many seconds it ends: with another server, the same on its last run, and without another server.
+        // After how many seconds it ends: with another server that is no fallback, the same on its last run, and without another server.
         for (outage, phase, expected) in [
             (&silent, unsent, [never, never, never]),
             (&silent, sent, [Some(3), never, never]),
@@ -152,7 +165,7 @@ mod tests {
                     wanted: &wanted,
                     phase,
                     is_last_run,
-                    can_move: &|| can_move,
+                    can_move: &|successor| can_move && successor == Successor::Any,
                 };
                 (3..600).find(|s| judge(outage, request, true, start + *s * SECOND).is_some())
             };

@@ -97,7 +97,10 @@ fn give_up(
             wanted: &wanted,
             phase: Phase::Answering(start),
             is_last_run,
-            can_move: &|| rest.as_ref().is_some_and(|rest| has_other_server(rest)),
+            can_move: &|successor| {
+                rest.as_ref()
+                    .is_some_and(|rest| has_other_server(rest, successor))
+            },
         };
         tokio::select! {
             biased;

@@ -6,7 +6,7 @@ use crate::formats::request::Wanted;
 use crate::formats::request::continuation::MIN_PROGRESS;
 use crate::health::breaker::event::Event;
 use crate::health::breaker::queries::Exclusion;
-use crate::health::give_up::{GivenUp, HasOtherServer, Phase, Waiting};
+use crate::health::give_up::{GivenUp, HasOtherServer, Phase, Successor, Waiting};
 use crate::health::replicas::end_run;
 use crate::health::verdict::{CallFacts, CallOutcome, NextStep, Verdict};
 use crate::sending::Provider;
@@ -42,7 +42,7 @@ pub(crate) struct Claim<'a> {
     pub(crate) in_flight: RequestGuard,
     pub(crate) has_other_server: HasOtherServer,
     /// The same without the providers that have had this request.
-    pub(crate) has_untried_server: &'a (dyn Fn() -> bool + Sync),
+    pub(crate) has_untried_server: &'a (dyn Fn(Successor) -> bool + Sync),
     /// Whether a crash of this server would end the request.
     pub(crate) is_last_run: bool,
 }
@@ -97,7 +97,7 @@ impl Provider {
             request.wanted(),
             wanted_for_rest(request, &model_use.client),
         );
-        let has_other_server = || (claim.has_other_server)(&asked);
+        let has_other_server = || (claim.has_other_server)(&asked, Successor::Any);
         let rank = self.rank(&asked, now);
         let is_listed = rank.is_some_and(|rank| rank.name != NameMatch::Unlisted);
         let must_load = rank.is_some_and(|rank| rank.warm_up > 0);
@@ -162,7 +162,9 @@ impl Provider {
                 wanted: &open.wanted,
                 phase: Phase::Sent(now),
                 is_last_run: claim.is_last_run,
-                can_move: &|| !request.has_acting_tools && (claim.has_untried_server)(),
+                can_move: &|successor| {
+                    !request.has_acting_tools && (claim.has_untried_server)(successor)
+                },
             };
             let answer = pin!(self.exchange(client, request, headers));
             tokio::select! {
@@ -217,7 +219,7 @@ impl Provider {
                     continues: false,
                     ..asked
                 };
-                let can_others_move = || (claim.has_other_server)(&of_others);
+                let can_others_move = || (claim.has_other_server)(&of_others, Successor::Any);
                 *claim.slot = open.failed(&verdict, &no_answer, can_others_move);
                 Err((verdict.next, no_answer))
             }
@@ -247,7 +249,7 @@ impl Provider {
             wanted,
             phase: Phase::Unsent,
             is_last_run: false,
-            can_move: &has_other_server,
+            can_move: &|_| has_other_server(),
         };
         if let Some(GivenUp::Stalled(reason)) = self.health.given_up(waiting) {
             self.stalls.record_refusal();
