@@ -4,6 +4,7 @@
 //! In `one_request`, a single request meets a fault. In `series`, the fault lasts, and the next requests show what the nodes have learned.
 //!
 //! `EXHAUSTIVE=1 cargo test --test astromeshd layouts:: -- --include-ignored --nocapture` runs all scenarios, and prints their outcomes.
+//! `SCENARIO='First Whole Status(500)'` selects scenarios by a part of their names.
 
 mod cluster;
 mod one_request;
@@ -43,9 +44,13 @@ async fn sweep<S: Scenario, I: Iterator<Item = (u64, S)>>(
     choose: impl FnOnce(std::vec::IntoIter<(u64, S)>) -> I,
 ) {
     let servers = Servers::new(tls).await;
-    let all: Vec<_> = (0..).zip(S::all(tls.is_some())).collect();
+    let mut chosen: Vec<_> = (0..).zip(S::all(tls.is_some())).collect();
+    match std::env::var("SCENARIO") {
+        Ok(name) => chosen.retain(|(_, it)| it.to_string().contains(&name)),
+        Err(_) => chosen = choose(chosen.into_iter()).collect(),
+    }
     let (mut count, mut wrong) = (0, Vec::new());
-    for (number, scenario) in choose(all.into_iter()) {
+    for (number, scenario) in chosen {
         for layout in Layout::ALL {
             lab::seed_scene(number);
             let outcome = scenario.run(&servers, layout).await;

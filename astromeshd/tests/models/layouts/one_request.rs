@@ -28,6 +28,10 @@ enum Variant {
     Both,
     /// The first one has it, and the client leaves early and sends its request again.
     Leaves,
+    /// The first one has it, and the request is too large for the second one.
+    SecondRefuses,
+    /// The other way round.
+    FirstRefuses,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +74,17 @@ impl Scenario for OneRequest {
     type Expected = Expected;
 
     const DIFFERENCES: &[Difference<Self>] = &[
+        // The request returns to the deaf server, but its prompt starts again there.
+        Difference {
+            name: "a node does not know which other nodes have had a request",
+            expected: |it, layout| {
+                (it.variant == Variant::FirstRefuses && layout != Layout::OneNode).then_some((
+                    "second",
+                    [1, 2, 0],
+                    7..12,
+                ))
+            },
+        },
         // A node tries all its providers before it returns a request to the node that has chosen it. The manual lists "your server has
         // failed this request" among the cases that are paid for. After the head of a stream, the client's node chooses again.
         Difference {
@@ -103,7 +118,8 @@ impl Scenario for OneRequest {
 
     fn all(has_fallback: bool) -> Vec<Self> {
         let mut all = Vec::new();
-        for variant in [Variant::First, Variant::Both, Variant::Leaves] {
+        use Variant::{Both, First, FirstRefuses, Leaves, SecondRefuses};
+        for variant in [First, Both, Leaves, SecondRefuses, FirstRefuses] {
             for form in [Form::Whole, Form::Stream] {
                 let mut faults = faults(form);
                 let is_silent = |fault: &Fault| matches!(fault, Stall(Nothing | Head));
@@ -112,6 +128,10 @@ impl Scenario for OneRequest {
                     // Finding two such stalls takes longer than a client waits.
                     Variant::Both => faults.retain(|fault| !is_silent(fault)),
                     Variant::Leaves => faults.retain(is_silent),
+                    // A fallback would answer.
+                    SecondRefuses | FirstRefuses => {
+                        faults.retain(|fault| *fault == Deaf(Nothing) && !has_fallback);
+                    }
                 }
                 all.extend(faults.into_iter().map(|fault| Self {
                     fault,
@@ -129,7 +149,7 @@ impl Scenario for OneRequest {
         // The first server has the lower load when the request arrives, and when its client tries again.
         servers.second.state().warm_up_delay = match self.variant {
             Variant::Leaves => 2 * SHORT_TIMEOUT,
-            Variant::First | Variant::Both => WORK,
+            _ => WORK,
         };
         let warm_ups = select(Box::pin(cluster.warm_up()), Box::pin(cluster.warm_up()));
         let (reply, at_second) = warm_ups.await.factor_first();
@@ -157,6 +177,9 @@ impl Scenario for OneRequest {
         match (self.variant, self.fault) {
             (Variant::First, _) => (second, [runs, 1, 0], once),
             (Variant::Leaves, _) => (second, [1, 1, 0], 1..2),
+            // A plain proxy would have waited for the deaf server.
+            (Variant::SecondRefuses, _) => ("first", [2, 1, 0], 7..12),
+            (Variant::FirstRefuses, _) => ("second", [1, 1, 0], 5..6),
             (Variant::Both, _) if self.has_fallback => (paid, [runs, runs, 1], twice),
             // The request stays at the last server that could answer it.
             (Variant::Both, Deaf(_)) => (second, [1, 1, 0], 7..10),
@@ -218,9 +241,15 @@ impl OneRequest {
     }
 
     async fn ask(&self, servers: &Servers, cluster: &Cluster) -> Outcome {
-        servers.first.set_fault(self.fault);
-        if self.variant == Variant::Both {
-            servers.second.set_fault(self.fault);
+        let (at_first, at_second) = match self.variant {
+            Variant::First | Variant::Leaves => (self.fault, None),
+            Variant::Both => (self.fault, Some(self.fault)),
+            Variant::SecondRefuses => (self.fault, Some(Status(413))),
+            Variant::FirstRefuses => (Status(413), Some(self.fault)),
+        };
+        servers.first.set_fault(at_first);
+        if let Some(fault) = at_second {
+            servers.second.set_fault(fault);
         }
         let (prompt, start) = (unique(QUESTION), Instant::now());
         let request = async {
@@ -277,6 +306,12 @@ async fn a_request_leaves_a_server_that_freezes_before_its_answer() {
 #[tokio::test(start_paused = true)]
 async fn a_request_stays_at_the_second_of_two_deaf_servers() {
     run_only(Variant::Both, Deaf(Nothing)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_returns_to_a_deaf_server_if_the_other_one_refuses_it() {
+    run_only(Variant::SecondRefuses, Deaf(Nothing)).await;
+    run_only(Variant::FirstRefuses, Deaf(Nothing)).await;
 }
 
 #[tokio::test(start_paused = true)]
