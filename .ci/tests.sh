@@ -53,6 +53,7 @@ part_huge() {
 
 part_mechanisms() {
     step 'each mechanism has a test that fails without it' tests/checks/mechanisms.py
+    step 'likewise each rule about the health of model servers' tests/checks/health_rules.py
 }
 
 # The benchmarks and the other tools for developers run once, briefly. Their figures mean nothing here.
@@ -70,7 +71,6 @@ part_tools() {
     else
         not_run 'the benchmark of the gateway: it needs haproxy'
     fi
-    step 'the routing rules can be switched off' env SCENARIO_COUNT=2 SCENARIO_SEEDS=2 tests/checks/routing_rules.py pauses
     if apt_tools chromium; then
         step 'compilation of the programs' cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromesh-node
         step 'the pictures of the web page' env LOAD_SECONDS=5 MANY=20 tests/dashboard/pictures.py "$scratch"

@@ -326,7 +326,7 @@ def insert_switch(source: Path, mechanism: str, file: str, function: str, statem
     signature = rf"(?m)^[^/\n]*\bfn {function}\b[^;{{]*\{{\n"
     text, count = re.subn(signature, lambda found: f"{found[0]}{switch}\n", path.read_text())
     if count != 1:
-        sys.exit(f"{mechanism}: expected one function {function} in maia/src/{file}, found {count}")
+        sys.exit(f"{mechanism}: expected one function {function} in {file}, found {count}")
     path.write_text(text)
 
 

@@ -1,11 +1,7 @@
 //! The routing simulation, which only tests compile: people with habits, gateways and model servers, with the code that chooses a server
 //! and without sockets. Nobody waits: the clock jumps to the next event.
 //!
-//! Each rule that decides where a request goes has to help somebody here. This prints who is better or worse off without each of them:
-//!
-//! ```sh
-//! tests/checks/routing_rules.py
-//! ```
+//! It measures the rules for load and caches on one node. The sweeps in `astromeshd/tests/models/` check the rules of health.
 
 mod baseline;
 mod conversation;
@@ -54,36 +50,6 @@ async fn live(
         _ = join(simulation.check_health(), simulation.servers.restart()) => {}
     }
     simulation
-}
-
-/// Writes the ledgers of many scenarios into the file `SCENARIO_LEDGER`, for `tests/checks/routing_rules.py`. `SCENARIO_ONLY=hangs|errors` selects scenarios by
-/// their names.
-#[tokio::test(start_paused = true)]
-#[ignore = "a helper: it takes long, and only writes a file"]
-async fn ledger() {
-    let variable = |name: &str| std::env::var(name).unwrap_or_default();
-    let number = |name: &str, usual| variable(name).parse().unwrap_or(usual);
-    let policy = match variable("SCENARIO_POLICY").as_str() {
-        "plainest" => Policy::Plainest,
-        _ => Policy::Product,
-    };
-    let (count, seeds) = (number("SCENARIO_COUNT", 100), number("SCENARIO_SEEDS", 10));
-    let (only, mut lines) = (variable("SCENARIO_ONLY"), String::new());
-    for plan in scenarios::usual(count)
-        .chain(scenarios::scenes().map(|(plan, _)| plan))
-        .chain(scenarios::rare(count))
-        .filter(|plan| only.split('|').any(|word| plan.name.contains(word)))
-    {
-        for seed in 0..seeds {
-            for question in simulate(&plan, policy, seed).await {
-                let (name, habit) = (&plan.name, plan.people[question.person]);
-                let person = question.person;
-                writeln!(lines, "{name};{seed};{person};{habit:?};{question}")
-                    .expect("a text takes all");
-            }
-        }
-    }
-    std::fs::write(variable("SCENARIO_LEDGER"), lines).expect("a file in SCENARIO_LEDGER");
 }
 
 /// How much the answers cost a person in seconds. A question without a right answer costs a minute.
