@@ -120,7 +120,8 @@ impl Cost {
                 },
             )
         });
-        let mut rule = LowestCost::new(request.any_prompt().unwrap_or(&Prompt::new("")), caches);
+        let mut rule = LowestCost::new(request.any_prompt().unwrap_or(&Prompt::new("")), caches)
+            .for_stream(request.is_stream);
         let mut is_uneven = false;
         let is_speed_test = is_speed_test(request, quotes);
         for quoted in quotes {

@@ -14,6 +14,9 @@ use tokio::time::Instant;
 /// Clients choose the names of models, so the last prompts of only so many are kept.
 const MAX_MODELS: usize = 64;
 
+/// A server may have lost a prefix since whose last use it has read more new text than this for each slot.
+const DOUBTFUL_AGE_BYTES: u64 = 128 * 1_024;
+
 /// The prompts of one server.
 #[derive(Debug, Default)]
 pub(super) struct Prompts(Mutex<State>);
@@ -44,6 +47,8 @@ pub(super) struct SentPrompt<'a> {
     in_slot: Option<Weak<Instant>>,
     is_kept: bool,
     pub(super) cached_bytes: usize,
+    /// The same without a match that is so old that the server may have lost it.
+    pub(super) sure_bytes: usize,
 }
 
 impl State {
@@ -129,6 +134,11 @@ impl Prompts {
             in_slot: (!kind.saves_prompts).then(|| Arc::downgrade(request)),
             is_kept: false,
             cached_bytes: quote.cached_bytes,
+            sure_bytes: if quote.age_bytes > DOUBTFUL_AGE_BYTES {
+                quote.recent_bytes
+            } else {
+                quote.cached_bytes
+            },
         }
     }
 
@@ -202,6 +212,22 @@ mod tests {
                     .cached_bytes,
                 cached
             );
+        }
+    }
+
+    #[test]
+    fn an_old_match_counts_as_cached_but_not_as_sure() {
+        let vllm = CacheKind {
+            last_prompts_of: None,
+            ..kind("m", 8, true)
+        };
+        for (between_kib, sure_kib) in [(1_000, 28), (1_100, 8)] {
+            let (prompts, old) = (Prompts::default(), prompt(b'a', 20));
+            send(&prompts, &vllm, Some(&old));
+            send(&prompts, &vllm, Some(&prompt(b'b', between_kib)));
+            let sent = prompts.insert(vllm.clone(), Some(&old), &Arc::new(Instant::now()));
+            assert_eq!(sent.cached_bytes, 28 * KIB);
+            assert_eq!(sent.sure_bytes, sure_kib * KIB);
         }
     }
 
