@@ -163,7 +163,6 @@ impl<'a> Conversation<'a> {
         let (ledger, mut task) = (&simulation.servers.ledger, self.task());
         task.question = ledger.ask(Question {
             person: self.person.place,
-            asked: start - simulation.start,
             least: Duration::from_millis(task.cached),
             first: Duration::ZERO,
             last: Duration::ZERO,
@@ -171,10 +170,6 @@ impl<'a> Conversation<'a> {
             wanted: self.model,
             got: "",
             arrivals: 0,
-            paid: 0,
-            loads: 0,
-            is_cold: false,
-            was_free_elsewhere: false,
         });
         let (luck, mut answer) = (self.rng.draw(), Err(()));
         for number in 0..self.tries {

@@ -1,7 +1,6 @@
 //! The ledger of a scenario: a line for each question of a person.
 
 use parking_lot::Mutex;
-use std::fmt;
 use std::time::Duration;
 
 /// The questions, in the order in which they were asked.
@@ -12,8 +11,6 @@ pub(super) struct Ledger(Mutex<Vec<Question>>);
 #[derive(Clone, Debug)]
 pub(super) struct Question {
     pub(super) person: usize,
-    /// The time since the simulation began.
-    pub(super) asked: Duration,
     /// How long an idle server with a warm cache needs for the first word.
     pub(super) least: Duration,
     /// From the question to the first word, or to the end without one.
@@ -24,15 +21,8 @@ pub(super) struct Question {
     pub(super) wanted: &'static str,
     /// The model that answered.
     pub(super) got: &'static str,
-    /// How many servers got the question, and how many of them want money.
+    /// How many servers got the question.
     pub(super) arrivals: u32,
-    pub(super) paid: u32,
-    /// The models that servers loaded for it.
-    pub(super) loads: u32,
-    /// Whether a server read the whole conversation although another one had it in its cache.
-    pub(super) is_cold: bool,
-    /// Whether it waited at a server while another one was free.
-    pub(super) was_free_elsewhere: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,26 +57,5 @@ impl Question {
     /// How much later than from an idle server the first word came, in seconds.
     pub(super) fn wait(&self) -> f64 {
         self.first.as_secs_f64() - self.least.as_secs_f64()
-    }
-}
-
-/// A line for `tests/checks/routing_rules.py`.
-impl fmt::Display for Question {
-    fn fmt(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            text,
-            "{:.1};{:.3};{:.3};{:?};{};{};{};{};{};{};{}",
-            self.asked.as_secs_f64(),
-            self.wait(),
-            self.last.as_secs_f64(),
-            self.ending,
-            self.wanted,
-            self.got,
-            self.arrivals,
-            self.paid,
-            self.loads,
-            u8::from(self.is_cold),
-            u8::from(self.was_free_elsewhere),
-        )
     }
 }

@@ -251,27 +251,13 @@ impl Servers {
         let Some(task) = fields.task else {
             return self.answer_probe(server, model).await;
         };
-        let note = |change: fn(&mut Question)| self.ledger.note(task.question, change);
-        note(|question| question.arrivals += 1);
-        if server.is_paid() {
-            note(|question| question.paid += 1);
-        }
+        self.ledger
+            .note(task.question, |question| question.arrivals += 1);
         if let Some(refusal) = self.refuse(server, model, &task, body.len()).await {
             return refusal;
         }
-        if !server.is_free(model) && self.all.iter().any(|other| other.is_free(name)) {
-            note(|question| question.was_free_elsewhere = true);
-        }
-        let place = (self.load(server, model, || note(|question| question.loads += 1))).await;
+        let place = self.load(server, model).await;
         let is_cached = server.remember(task.conversation);
-        let has_cached = |other: &Server| other.state().cache.contains(&task.conversation);
-        let mut others = self
-            .all
-            .iter()
-            .filter(|other| !std::ptr::eq(*other, server));
-        if !is_cached && others.any(has_cached) {
-            note(|question| question.is_cold = true);
-        }
         server
             .read_prompt(if is_cached { task.cached } else { task.fresh })
             .await;
@@ -292,7 +278,7 @@ impl Servers {
         if server.is == Trait::Hangs {
             return pending().await;
         }
-        let _place = self.load(server, model, || ()).await;
+        let _place = self.load(server, model).await;
         server.work(30).await;
         server.engine.wait().await;
         json(StatusCode::OK, &value!({}))
@@ -342,12 +328,7 @@ impl Servers {
     }
 
     /// Waits for a place, and loads the model if necessary. If no room is left, the requests of another model have to end before.
-    async fn load(
-        &self,
-        server: &Server,
-        model: &'static str,
-        count_load: impl Fn(),
-    ) -> OwnedSemaphorePermit {
+    async fn load(&self, server: &Server, model: &'static str) -> OwnedSemaphorePermit {
         loop {
             if server.state().memory.contains(&model) {
                 let place = Arc::clone(&server.places[model]).acquire_owned().await;
@@ -377,7 +358,6 @@ impl Servers {
                 state.cache.clear();
                 drop(all);
             }
-            count_load();
             let is_small = matches!(model, "e" | "s");
             server.work(if is_small { 1_500 } else { 6_000 }).await;
             server.state().memory.push(model);
@@ -486,15 +466,6 @@ impl Server {
             Kind::Ollama(room) | Kind::Silent(room) => room,
             _ => self.models.len(),
         }
-    }
-
-    /// Whether a request for the model would begin at once.
-    fn is_free(&self, model: &str) -> bool {
-        let places = self.places.get(model);
-        let has_place = places.is_some_and(|places| places.available_permits() > 0);
-        let is_well =
-            matches!(self.is, Trait::Healthy | Trait::Forgets | Trait::Slow) && self.is_up();
-        is_well && has_place && self.state().memory.contains(&model)
     }
 
     fn takes(&self, millis: u64) -> Duration {
