@@ -124,10 +124,10 @@ impl Scenario for OneRequest {
                 let mut faults = faults(form);
                 let is_silent = |fault: &Fault| matches!(fault, Stall(Nothing | Head));
                 match variant {
-                    Variant::First => {}
+                    First => {}
                     // Finding two such stalls takes longer than a client waits.
-                    Variant::Both => faults.retain(|fault| !is_silent(fault)),
-                    Variant::Leaves => faults.retain(is_silent),
+                    Both => faults.retain(|fault| !is_silent(fault)),
+                    Leaves => faults.retain(is_silent),
                     // A fallback would answer.
                     SecondRefuses | FirstRefuses => {
                         faults.retain(|fault| *fault == Deaf(Nothing) && !has_fallback);
