@@ -55,7 +55,8 @@ impl ModelCall {
         if self.ledger.limit().is_some() {
             // Few requests get here, and the others need no memory for this.
             routed = Box::pin(self.try_last_attempt(request, routed)).await;
-        } else if let Some(server) = self.server_to_return_to(request, &routed) {
+        }
+        if let Some(server) = self.server_to_return_to(request, &routed) {
             routed = Box::pin(self.return_to(server, request, routed)).await;
         }
         routed

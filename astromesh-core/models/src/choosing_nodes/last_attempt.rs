@@ -3,8 +3,8 @@
 //! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
 //! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, a node that has only paused gets it.
 //!
-//! Below the limits, it goes back to a server that the request has left for its silence. Nobody knows beforehand that the other
-//! servers refuse a request, or that the retry budget is empty.
+//! A request that has left a server for its silence, and then has no answer, returns there. Nobody knows beforehand that the other
+//! servers refuse or fail it, or that the retry budget is empty.
 
 use crate::ModelRequest;
 use crate::health::breaker::circuit::Availability;
@@ -55,13 +55,13 @@ impl ModelCall {
         request: &ModelRequest,
         routed: &Routed,
     ) -> Option<SilentServer> {
-        // Any other response of a server is its verdict on the request, such as the block of a guardrail.
+        // Any other response of a server is its answer, or its verdict on the request, such as the block of a guardrail.
         let has_no_verdict = routed.node.is_none() || routed.response.status().is_server_error();
         // The search for the rest of an answer comes back by itself.
         let is_due = has_no_verdict
             && request.continues.is_none()
             && self.models.may_forward(self.sender.origin);
-        is_due.then(|| self.ledger.silent_server())?
+        is_due.then(|| self.ledger.take_silent_server())?
     }
 
     /// Returns the result of the last attempt at this `server`, or the `failure` if that does not run the request.

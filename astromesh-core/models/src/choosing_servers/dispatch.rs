@@ -571,7 +571,7 @@ impl<'a> Dispatch<'a> {
             Some(failure) => ledger.record(failure),
             None => {}
         }
-        if failure.is_some() && matches!(attempt.no_answer.kind, NoAnswerKind::Silent) {
+        if matches!(attempt.no_answer.kind, NoAnswerKind::Silent) {
             ledger.record_silent_server(name);
         }
         // At the limit for errors, the client gets the same as if no server were left.

@@ -38,8 +38,8 @@ impl Health {
         let is_down = match kind {
             // Each attempt takes as long as an answer, and a model that repeats itself ends many answers in this way.
             NoAnswerKind::Incomplete(_) => return Some(RunFailure::Crash),
-            // The periodic check has just failed.
-            NoAnswerKind::Silent => true,
+            // The server has taken the request, even if it was silent before. So the next run is the last, and stays where it is.
+            NoAnswerKind::Silent => return Some(RunFailure::Crash),
             NoAnswerKind::Error(reply) => {
                 let has_dead_gpu = reply.error().subject() == ErrorSubject::DeadGpu;
                 let is_down = has_dead_gpu || self.fails_check(client).await;

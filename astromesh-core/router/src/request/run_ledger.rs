@@ -8,7 +8,7 @@
 //! At a limit, one last attempt is left, which can crash no further server of the mesh. It goes to a fallback provider, or else to a node
 //! that has counted as crashed only because it fell silent: a frozen machine looks like a link that pauses.
 //!
-//! Below the limits, the last attempt goes to a model server that the request has left for its silence, if no other server runs it. A plain
+//! If the request has left a model server for its silence, and then gets no answer, it returns there once, also beyond the limits. A plain
 //! proxy would still be waiting for that server.
 
 use astromesh_core::api::{BROKEN_HEADER, FAILED_RUNS_HEADER, FALLBACK_HEADER, SILENT_HEADER};
@@ -322,11 +322,10 @@ impl RunLedger {
         entries.silent_node.clone()
     }
 
-    /// The silent server that may get the last attempt, because the request has reached no limit.
-    pub fn silent_server(&self) -> Option<SilentServer> {
-        let entries = self.0.lock();
-        let may_return = entries.limit().is_none() && entries.has_last_attempt();
-        entries.silent_server.clone().filter(|_| may_return)
+    /// The silent server that the request may return to. It gets one attempt, so the next call returns `None`.
+    pub fn take_silent_server(&self) -> Option<SilentServer> {
+        let mut entries = self.0.lock();
+        entries.silent_server.take().filter(|_| !entries.is_final)
     }
 
     /// Lifts the limit for the last `attempt`, until a run fails. Also returns whether one has.

@@ -32,6 +32,12 @@ enum Variant {
     SecondRefuses,
     /// The other way round.
     FirstRefuses,
+    /// The first one has it, and the second one crashes.
+    SecondCrashes,
+    /// The first one refuses the request, and the second one is known to be deaf when it gets it.
+    DeafBefore,
+    /// Both have it, and the fallback is full.
+    FallbackRefuses,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -78,11 +84,8 @@ impl Scenario for OneRequest {
         Difference {
             name: "a node does not know which other nodes have had a request",
             expected: |it, layout| {
-                (it.variant == Variant::FirstRefuses && layout != Layout::OneNode).then_some((
-                    "second",
-                    [1, 2, 0],
-                    7..12,
-                ))
+                let is_refused = matches!(it.variant, Variant::FirstRefuses | Variant::DeafBefore);
+                (is_refused && layout != Layout::OneNode).then_some(("second", [1, 2, 0], 7..12))
             },
         },
         // A node tries all its providers before it returns a request to the node that has chosen it. The manual lists "your server has
@@ -90,7 +93,8 @@ impl Scenario for OneRequest {
         Difference {
             name: "the fallback of a node comes before the server of another node",
             expected: |it, layout| {
-                let is_retried = it.variant != Variant::Leaves && it.final_status().is_none();
+                let is_retried = matches!(it.variant, Variant::First | Variant::Both)
+                    && it.final_status().is_none();
                 let is_in_node = it.form == Form::Whole || it.fault.stage() == Nothing;
                 let has_no_server = (it.variant, it.fault) == (Variant::Both, ClosedPort);
                 let applies = it.has_fallback && is_retried && is_in_node && !has_no_server;
@@ -118,8 +122,18 @@ impl Scenario for OneRequest {
 
     fn all(has_fallback: bool) -> Vec<Self> {
         let mut all = Vec::new();
-        use Variant::{Both, First, FirstRefuses, Leaves, SecondRefuses};
-        for variant in [First, Both, Leaves, SecondRefuses, FirstRefuses] {
+        use Variant::{
+            Both, DeafBefore, FallbackRefuses, First, FirstRefuses, Leaves, SecondCrashes,
+            SecondRefuses,
+        };
+        let returns = [
+            SecondRefuses,
+            FirstRefuses,
+            SecondCrashes,
+            DeafBefore,
+            FallbackRefuses,
+        ];
+        for variant in [First, Both, Leaves].into_iter().chain(returns) {
             for form in [Form::Whole, Form::Stream] {
                 let mut faults = faults(form);
                 let is_silent = |fault: &Fault| matches!(fault, Stall(Nothing | Head));
@@ -128,10 +142,10 @@ impl Scenario for OneRequest {
                     // Finding two such stalls takes longer than a client waits.
                     Both => faults.retain(|fault| !is_silent(fault)),
                     Leaves => faults.retain(is_silent),
-                    // A fallback would answer.
-                    SecondRefuses | FirstRefuses => {
-                        faults.retain(|fault| *fault == Deaf(Nothing) && !has_fallback);
-                    }
+                    // A fallback that works would answer.
+                    _ => faults.retain(|fault| {
+                        *fault == Deaf(Nothing) && has_fallback == (variant == FallbackRefuses)
+                    }),
                 }
                 all.extend(faults.into_iter().map(|fault| Self {
                     fault,
@@ -178,7 +192,9 @@ impl Scenario for OneRequest {
             (Variant::First, _) => (second, [runs, 1, 0], once),
             (Variant::Leaves, _) => (second, [1, 1, 0], 1..2),
             // A plain proxy would have waited for the deaf server.
-            (Variant::SecondRefuses, _) => ("first", [2, 1, 0], 7..12),
+            (Variant::SecondRefuses | Variant::SecondCrashes, _) => ("first", [2, 1, 0], 7..12),
+            (Variant::FallbackRefuses, _) => ("second", [1, 2, 1], 10..17),
+            (Variant::DeafBefore, _) => ("second", [1, 1, 0], 7..12),
             (Variant::FirstRefuses, _) => ("second", [1, 1, 0], 5..6),
             (Variant::Both, _) if self.has_fallback => (paid, [runs, runs, 1], twice),
             // The request stays at the last server that could answer it.
@@ -243,13 +259,23 @@ impl OneRequest {
     async fn ask(&self, servers: &Servers, cluster: &Cluster) -> Outcome {
         let (at_first, at_second) = match self.variant {
             Variant::First | Variant::Leaves => (self.fault, None),
-            Variant::Both => (self.fault, Some(self.fault)),
+            Variant::Both | Variant::FallbackRefuses => (self.fault, Some(self.fault)),
+            Variant::SecondCrashes => (self.fault, Some(Crash(Nothing))),
+            Variant::DeafBefore => {
+                // It still has a warm-up, so its node checks it each second.
+                servers.second.be_deaf_for(Duration::from_secs(14));
+                sleep(Duration::from_secs(6)).await;
+                (Status(413), None)
+            }
             Variant::SecondRefuses => (self.fault, Some(Status(413))),
             Variant::FirstRefuses => (Status(413), Some(self.fault)),
         };
         servers.first.set_fault(at_first);
         if let Some(fault) = at_second {
             servers.second.set_fault(fault);
+        }
+        if let (Variant::FallbackRefuses, Some(paid)) = (self.variant, &servers.paid) {
+            paid.set_fault(Status(429));
         }
         let (prompt, start) = (unique(QUESTION), Instant::now());
         let request = async {
@@ -312,6 +338,7 @@ async fn a_request_stays_at_the_second_of_two_deaf_servers() {
 async fn a_request_returns_to_a_deaf_server_if_the_other_one_refuses_it() {
     run_only(Variant::SecondRefuses, Deaf(Nothing)).await;
     run_only(Variant::FirstRefuses, Deaf(Nothing)).await;
+    run_only(Variant::DeafBefore, Deaf(Nothing)).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -199,6 +199,10 @@ impl Server {
         }
     }
 
+    pub(super) fn be_deaf_for(&self, time: Duration) {
+        self.state().link.as_ref().unwrap().pause(time);
+    }
+
     /// Ends the fault. A closed port stays closed.
     pub(super) fn repair(&self) {
         let mut state = self.state();
