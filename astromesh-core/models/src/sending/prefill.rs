@@ -237,6 +237,14 @@ fn median(samples: &[&Sample]) -> Option<Speed> {
 }
 
 impl Prefill {
+    /// The server may have to read so many `bytes` more. They do not count for its speed, which would seem too high if they are cached.
+    pub(crate) fn add_to_backlog(&self, bytes: usize) {
+        let mut state = self.prefills.0.lock();
+        if let Some(unread) = state.unread.get_mut(&self.id) {
+            unread.bytes += bytes;
+        }
+    }
+
     /// The server reads no later prompt before this one.
     pub(crate) fn set_in_order(&mut self) {
         self.received_bytes = None;
@@ -329,6 +337,18 @@ mod tests {
             ["large", "small"].map(|it| Some(prefills.speed(it)?.bytes_per_second)),
             [Some(256), Some(81_920)]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_match_is_in_the_backlog_but_does_not_make_a_server_look_fast() {
+        let prefills = Arc::<Prefills>::default();
+        let prefill = prefills.begin(&chat("m", true, &["user"]), 900 * KIB, 80 * KIB, false);
+        prefill.add_to_backlog(900 * KIB);
+        assert_eq!(prefills.backlog(), 980 * KIB);
+        sleep(Duration::from_secs(1)).await;
+        prefill.finish(false);
+        let speed = prefills.speed("m").map(|it| it.bytes_per_second);
+        assert_eq!((speed, prefills.backlog()), (Some(81_920), 0));
     }
 
     #[tokio::test(start_paused = true)]

@@ -289,14 +289,14 @@ impl Provider {
             .prompts
             .insert(self.cache_kind(&request.model), prompt, &open.start);
         if let Some(prompt) = prompt {
-            // If the server still has an old prefix, the first token of a stream soon takes it out of the backlog.
-            let cached = if request.is_stream {
-                sent.sure_bytes
-            } else {
-                sent.cached_bytes
-            };
-            let uncached = prompt.bytes() - cached;
-            let mut prefill = self.prefills.begin(request, cached, uncached, may_wait);
+            let uncached = prompt.bytes() - sent.cached_bytes;
+            let mut prefill = self
+                .prefills
+                .begin(request, sent.cached_bytes, uncached, may_wait);
+            if request.is_stream {
+                // If the server still has an old prefix, the first token soon takes it out of the backlog.
+                prefill.add_to_backlog(sent.cached_bytes.saturating_sub(sent.sure_bytes));
+            }
             // vLLM and SGLang read prompts in their order, and under load each one has a later one.
             if self.catalog.queue() == Queue::None {
                 prefill.set_in_order();
