@@ -66,6 +66,7 @@ RULES = [
          ONE, "Both Stream Deaf(Words)"),
     Rule("the last run moves to a fallback", GIVE_UP, "judge", "if request.is_last_run { return None; }", ONE_PAID, "Both Whole Freeze(Nothing)"),
     Rule("a request returns to a silent server", "choosing_nodes/last_attempt.rs", "server_to_return_to", "return None;", ONE, "SecondRefuses Whole"),
+    Rule("a request returns to a server that was silent before", "health/crash.rs", "judge_run", "if was_down { return None; }", ONE, "DeafBefore Whole"),
     Rule("servers of other nodes take over", "choosing_servers/alternatives.rs", "may_be_elsewhere", "return false;", ONE, "First Whole Freeze(Nothing)"),
     Rule("a server that has had the request does not take over", "choosing_servers/alternatives.rs", "has_provider",
          "if let Self::Tried([.., last]) = self { return last.as_str() == name; }", ONE, "FirstRefuses Whole"),

@@ -79,46 +79,58 @@ impl Scenario for OneRequest {
     type Outcome = Outcome;
     type Expected = Expected;
 
-    const DIFFERENCES: &[Difference<Self>] = &[
-        // The request returns to the deaf server, but its prompt starts again there.
-        Difference {
-            name: "a node does not know which other nodes have had a request",
-            expected: |it, layout| {
-                let is_refused = matches!(it.variant, Variant::FirstRefuses | Variant::DeafBefore);
-                (is_refused && layout != Layout::OneNode).then_some(("second", [1, 2, 0], 7..12))
+    const DIFFERENCES: &[Difference<Self>] =
+        &[
+            // The request returns to the deaf server, but its prompt starts again there.
+            Difference {
+                name: "a node does not know which other nodes have had a request",
+                expected: |it, layout| {
+                    (it.variant == Variant::FirstRefuses && layout != Layout::OneNode).then_some((
+                        "second",
+                        [1, 2, 0],
+                        7..12,
+                    ))
+                },
             },
-        },
-        // A node tries all its providers before it returns a request to the node that has chosen it. The manual lists "your server has
-        // failed this request" among the cases that are paid for. After the head of a stream, the client's node chooses again.
-        Difference {
-            name: "the fallback of a node comes before the server of another node",
-            expected: |it, layout| {
-                let is_retried = matches!(it.variant, Variant::First | Variant::Both)
-                    && it.final_status().is_none();
-                let is_in_node = it.form == Form::Whole || it.fault.stage() == Nothing;
-                let has_no_server = (it.variant, it.fault) == (Variant::Both, ClosedPort);
-                let applies = it.has_fallback && is_retried && is_in_node && !has_no_server;
-                (applies && layout != Layout::OneNode)
-                    .then(|| ("paid", [it.runs_at_faulty(), 0, 1], it.detection()))
+            // The gateway does not learn that these are the same service.
+            Difference {
+                name: "each node asks its own fallback, and the last attempt asks one again",
+                expected: |it, layout| {
+                    (it.variant == Variant::FallbackRefuses && layout != Layout::OneNode)
+                        .then_some(("second", [1, 2, 3], 10..17))
+                },
             },
-        },
-        // The client's node remembers a client that has left only for another node, and only until the head of the response. The node
-        // of the server remembers it too, but can choose only among its own providers.
-        Difference {
-            name: "the second try of a stream returns to the node that its client has left",
-            expected: |it, layout| {
-                let is_forgotten = match layout {
-                    Layout::OneNode => false,
-                    Layout::OwnNode => it.form == Form::Stream,
-                    Layout::OtherNode | Layout::Gateway => it.fault.stage() == Head,
-                };
-                (it.variant == Variant::Leaves && is_forgotten).then(|| match it.has_fallback {
-                    true => ("paid", [1, 0, 1], 1..2),
-                    false => ("second", [2, 1, 0], it.detection()),
-                })
+            // A node tries all its providers before it returns a request to the node that has chosen it. The manual lists "your server has
+            // failed this request" among the cases that are paid for. After the head of a stream, the client's node chooses again.
+            Difference {
+                name: "the fallback of a node comes before the server of another node",
+                expected: |it, layout| {
+                    let is_retried = matches!(it.variant, Variant::First | Variant::Both)
+                        && it.final_status().is_none();
+                    let is_in_node = it.form == Form::Whole || it.fault.stage() == Nothing;
+                    let has_no_server = (it.variant, it.fault) == (Variant::Both, ClosedPort);
+                    let applies = it.has_fallback && is_retried && is_in_node && !has_no_server;
+                    (applies && layout != Layout::OneNode)
+                        .then(|| ("paid", [it.runs_at_faulty(), 0, 1], it.detection()))
+                },
             },
-        },
-    ];
+            // The client's node remembers a client that has left only for another node, and only until the head of the response. The node
+            // of the server remembers it too, but can choose only among its own providers.
+            Difference {
+                name: "the second try of a stream returns to the node that its client has left",
+                expected: |it, layout| {
+                    let is_forgotten = match layout {
+                        Layout::OneNode => false,
+                        Layout::OwnNode => it.form == Form::Stream,
+                        Layout::OtherNode | Layout::Gateway => it.fault.stage() == Head,
+                    };
+                    (it.variant == Variant::Leaves && is_forgotten).then(|| match it.has_fallback {
+                        true => ("paid", [1, 0, 1], 1..2),
+                        false => ("second", [2, 1, 0], it.detection()),
+                    })
+                },
+            },
+        ];
 
     fn all(has_fallback: bool) -> Vec<Self> {
         let mut all = Vec::new();
