@@ -89,9 +89,9 @@ lint_python() {
     fi
     ((${#programs[@]} > 0)) || return 0
     if pip_tool mypy==2.4.1; then
-        # One at a time, because scripts in different folders may have the same name.
+        # One at a time, because scripts in different folders may have the same name. Other benchmarks import from benches/scheduling.
         for file in "${programs[@]}"; do
-            mypy --strict --follow-imports=silent --cache-dir=target/mypy "$file"
+            MYPYPATH=benches/scheduling mypy --strict --follow-imports=silent --cache-dir=target/mypy "$file"
         done
     else
         not_run 'mypy: it cannot be installed from PyPI'

@@ -58,7 +58,7 @@ part_mechanisms() {
 
 # The benchmarks and the other tools for developers run once, briefly. Their figures mean nothing here.
 part_tools() {
-    step 'compilation of the benchmarks' cargo build --locked --release --bin failover --bin peers --bin proxy --bin astromeshd
+    step 'compilation of the benchmarks' cargo build --locked --release --bin failover --bin peers --bin proxy --bin astromeshd --bin astromeshctl
     step 'the comparison with other libraries' target/release/peers --nodes 16 --comparison
     if conda_tool etcd=3.4.16; then
         step 'the benchmark of failover' target/release/failover --runs 1
@@ -68,8 +68,10 @@ part_tools() {
     if apt_tools haproxy; then
         pip_tool smg==1.13.0 || not_run 'the processor time of SMG: it cannot be installed from PyPI'
         step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1
+        apt_tools ip:iproute2 unshare:util-linux || true # the benchmark reports it
+        step 'the benchmark of features' optional 'the benchmark of features: it needs namespaces and iproute2' benches/features/run.py --quick
     else
-        not_run 'the benchmark of the gateway: it needs haproxy'
+        not_run 'the benchmarks of the gateway and of features: they need haproxy'
     fi
     if apt_tools chromium; then
         step 'compilation of the programs' cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromesh-node
