@@ -15,6 +15,7 @@ LAUNCHER = re.compile(r"launch\.sh|isolated\.sh")
 
 # Scripts whose programs run below the launcher in another file, by the beginning of their paths, with that file.
 LAUNCHED_BY = {
+    "benches/features/": "benches/scheduling/processes.py",
     "benches/scheduling/": "benches/scheduling/processes.py",
     "tests/first_minute/": "tests/first_minute/machines.py",
     "tests/history/": "tests/history/run",
