@@ -39,7 +39,7 @@ class Rule(NamedTuple):
 BREAKER, QUERIES, GIVE_UP = "health/breaker.rs", "health/breaker/queries.rs", "health/give_up.rs"
 RULES = [
     Rule("an open circuit is avoided", QUERIES, "availability", "return Availability::Ready;", SERIES, "First Whole Status(401)"),
-    Rule("one request tests a half-open circuit", BREAKER, "begin_test", "return;", SERIES, "First Whole Proxy(502)"),
+    Rule("one request tests a half-open circuit", BREAKER, "begin_test", "return;", SERIES_PAID, "Both Whole Slow(500)"),
     Rule("an answer closes a circuit", BREAKER, "close", "return Effects::default();", "retries::pauses::the_pause_of_a_failing_server_grows_until_it_answers"),
     Rule("back-off", BREAKER, "back_off", "return;", SERIES, "First Whole Status(500)"),
     Rule("a bad request is excused", BREAKER, "excuse", "return;", "retries::pauses::requests_that_fail_everywhere_pause_no_server"),

@@ -354,9 +354,11 @@ impl Series {
                 runs: 1..=2,
                 ..UNHARMED
             },
+            // A health check closes the circuit before its five seconds are over.
             Freeze(Nothing) => Counts {
                 late: 1..=3,
                 runs: 1..=2,
+                recovery: 0..=4,
                 ..UNHARMED
             },
             Freeze(_) => Counts {
