@@ -1,6 +1,7 @@
 //! Batches are finished whatever machine fails, and belong to their clients.
 
 mod background;
+mod connections;
 mod faults;
 mod files;
 mod forget;

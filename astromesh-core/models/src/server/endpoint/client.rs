@@ -8,6 +8,7 @@ use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::{Body, HttpError, chain, full, read_bounded};
 use astromesh_core::identity::client_name::ClientName;
+use astromesh_router::keep_connection;
 use hyper::body::Bytes;
 use hyper::{Request, Response, StatusCode, Uri};
 use maia::selector::{Changes, WaitingList};
@@ -122,7 +123,7 @@ impl ProviderClient {
     }
 
     /// Sends a request with an absolute URI and returns once the head of the response has arrived. Dropping the future or
-    /// the body closes the connection, which tells the provider to stop. An extension of the response has the address of this machine
+    /// an unfinished body closes the connection, which tells the provider to stop. An extension of the response has the address of this machine
     /// that it uses.
     pub(crate) async fn send(
         &self,
@@ -144,7 +145,7 @@ impl ProviderClient {
         match timeout(self.first_byte_timeout, response).await {
             Ok(Ok(mut response)) => {
                 response.extensions_mut().insert(local);
-                Ok(response)
+                Ok(keep_connection(response))
             }
             Ok(Err(HttpError::NotSent(cause))) => {
                 let mut reason = format!("cannot be reached: {}", cause.reason());
