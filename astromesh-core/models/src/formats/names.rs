@@ -73,8 +73,7 @@ fn find_with<'a>(
         return Some((NameMatch::Unlisted, name));
     }
     let same = find_same(&server.models, name).map(|model| model.id.as_str());
-    let has_prefix = |prefix: &String| name.starts_with(prefix.as_str());
-    let prefixed = || server.prefixes.iter().any(has_prefix).then_some(name);
+    let prefixed = || has_prefix(server, name).then_some(name);
     if let Some(found) = same.or_else(prefixed) {
         return Some((NameMatch::Listed, found));
     }
@@ -94,6 +93,12 @@ fn find_with<'a>(
         return Some((NameMatch::Variant, found));
     }
     unlisted.filter(|_| server.incomplete)
+}
+
+/// Whether the settings of `server` give it all models whose names begin like this one.
+pub(crate) fn has_prefix(server: &ModelServer, name: &str) -> bool {
+    let mut prefixes = server.prefixes.iter();
+    prefixes.any(|prefix| name.starts_with(prefix.as_str()))
 }
 
 /// Whether `server` would answer for any name with its own model.
@@ -135,8 +140,16 @@ pub(crate) fn key(name: &str) -> String {
     short(name).to_ascii_lowercase()
 }
 
+#[cfg(test)]
+thread_local! {
+    /// How often this thread has called [`short`], as a measure of the work of a search.
+    pub(crate) static SHORTENED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// The name without the parts that some servers add.
 pub(crate) fn short(name: &str) -> &str {
+    #[cfg(test)]
+    SHORTENED.set(SHORTENED.get() + 1);
     let prefixes = ["models/", "library/", "registry.ollama.ai/library/"];
     let name = prefixes
         .iter()

@@ -5,10 +5,10 @@ use crate::server::catalog::published_fields;
 use crate::service::LIST_TIMEOUT;
 use crate::service::call::ListRequest;
 use crate::{Models, Providers, Sender};
-use astromesh_core::api::{ModelList, ModelServer, NodeServers};
+use astromesh_core::api::{Model, ModelList, ModelServer, NodeServers};
 use astromesh_core::config::settings::Service;
 use astromesh_router::{Need, RequestOrigin};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 impl Models {
@@ -144,14 +144,87 @@ fn merge(servers: &[&ModelServer], is_complete: bool) -> ModelList {
     list.prefixes = prefixes.cloned().collect();
     list.prefixes.sort();
     list.prefixes.dedup();
-    let is_ready = |server: &&ModelServer, model: &str| {
-        let listed = names::find(server, model);
-        let listed = listed.filter(|(name, _)| *name != NameMatch::Unlisted);
-        listed.is_some_and(|(_, name)| !server.unloaded.contains(name))
-    };
-    let unloaded = servers.iter().flat_map(|server| &server.unloaded);
-    let unloaded = unloaded.filter(|model| !servers.iter().any(|server| is_ready(server, model)));
-    list.unloaded = unloaded.cloned().collect();
+    list.unloaded = unloaded_everywhere(servers);
     list.incomplete = !is_complete || servers.iter().any(|server| server.incomplete);
     list
+}
+
+/// The models that a server would have to load, and that no other server has ready under any of their names.
+fn unloaded_everywhere(servers: &[&ModelServer]) -> BTreeSet<String> {
+    let unloaded = servers.iter().flat_map(|server| &server.unloaded);
+    let mut unloaded: BTreeMap<_, _> = unloaded.map(|name| (name, names::key(name))).collect();
+    if unloaded.is_empty() {
+        return BTreeSet::new();
+    }
+    for server in servers {
+        let models = server.models.iter();
+        let ready = models.filter(|model| !server.unloaded.contains(&model.id));
+        let aliases: HashSet<&str> = ready.clone().flat_map(Model::aliases).collect();
+        let ids = ready.map(|model| &model.id).chain(&server.last_models);
+        let keys: HashSet<String> = ids.map(|id| names::key(id)).collect();
+        unloaded.retain(|name, key| {
+            let is_ready = keys.contains(key)
+                || aliases.contains(name.as_str())
+                || names::has_prefix(server, name);
+            !is_ready || server.unloaded.contains(*name)
+        });
+    }
+    unloaded.into_keys().cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::catalog::model_list::model;
+    use serde_json::json;
+
+    fn server(ready: &[&str], unloaded: &[&str]) -> ModelServer {
+        let names = ready.iter().chain(unloaded);
+        ModelServer {
+            models: names.map(|name| model(name, None, "me", None)).collect(),
+            unloaded: unloaded.iter().map(|name| (*name).to_owned()).collect(),
+            ..ModelServer::default()
+        }
+    }
+
+    #[test]
+    fn a_model_is_unloaded_unless_a_server_that_lists_it_has_it_ready() {
+        let names = ["m", "M", "m:latest", "library/m", "m:1b", "n"];
+        let mut others = Vec::new();
+        for name in names {
+            let (mut with_alias, mut silent) = (server(&["x"], &[]), server(&[], &[]));
+            let aliases = json!([name]);
+            with_alias.models[0]
+                .more
+                .insert("aliases".to_owned(), aliases);
+            let mut with_prefix = silent.clone();
+            with_prefix.prefixes.push(name.to_owned());
+            silent.last_models.push(name.to_owned());
+            others.extend([server(&[name], &[]), server(&[], &[name])]);
+            others.extend([server(&["x"], &[name]), with_alias, with_prefix, silent]);
+        }
+        for name in names {
+            for other in &others {
+                let is_ready = names::find(other, name).is_some_and(|(found, listed)| {
+                    found == NameMatch::Listed && !other.unloaded.contains(listed)
+                });
+                let list = merge(&[&server(&[], &[name]), other], true);
+                assert_eq!(list.unloaded.contains(name), !is_ready, "{name}: {other:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn ten_times_the_models_take_ten_times_the_work() {
+        let work = |count: usize| {
+            let names: Vec<_> = (0..2 * count).map(|it| format!("m{it}")).collect();
+            let names: Vec<_> = names.iter().map(String::as_str).collect();
+            let (unloaded, ready) = names.split_at(count);
+            let before = names::SHORTENED.get();
+            let list = merge(&[&server(&[], unloaded), &server(ready, &[])], true);
+            assert_eq!(list.unloaded.len(), count);
+            names::SHORTENED.get() - before
+        };
+        assert_eq!(work(300), 10 * work(30));
+    }
 }

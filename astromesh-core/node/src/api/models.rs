@@ -12,6 +12,7 @@ use astromesh_models::{ApiFormat, ListRequest, ModelCall, ModelsRequest, Sender}
 use astromesh_router::RequestOrigin;
 use astromesh_telemetry::requests::Recorder;
 use hyper::{Request, StatusCode};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// What the names of agents begin with.
@@ -144,9 +145,11 @@ fn agent_of(app: &App, call: &ModelCall) -> Option<String> {
 }
 
 fn add_agents(app: &App, list: &mut ModelList) {
+    let ids = list.data.iter().map(|model| &model.id);
+    let taken: BTreeSet<String> = ids.filter(|id| id.starts_with(PREFIX)).cloned().collect();
     for name in app.agents.names() {
         let id = format!("{PREFIX}{name}");
-        if !list.data.iter().any(|model| model.id == id) {
+        if !taken.contains(&id) {
             let title = format!("{name} (agent)");
             list.data.push(astromesh_models::model(
                 &id,
