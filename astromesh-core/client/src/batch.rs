@@ -25,8 +25,9 @@ use std::iter::successors;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How often the state of a batch is requested.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest and the longest pause between two requests for the state of a batch.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the daemon may be unreachable while the client waits.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -265,7 +266,7 @@ async fn create(
     batch.and_then(|batch| deleted.map(|_| batch))
 }
 
-/// Waits until a batch has ended. Calls `on_progress` about once a second.
+/// Waits until a batch has ended. Calls `on_progress` with each state, at first often and later once a second.
 ///
 /// # Errors
 /// If the node rejects the token, or the requests for its state fail for two minutes.
@@ -274,10 +275,12 @@ pub async fn wait(
     mut batch: Batch,
     mut on_progress: impl FnMut(&Batch),
 ) -> Result<Batch, ClientError> {
-    let mut last_answer = Instant::now();
+    let (daemon, start) = (daemon.for_polling(), Instant::now());
+    let mut last_answer = start;
     while batch.is_running() {
         on_progress(&batch);
-        sleep(POLL_INTERVAL).await;
+        // The pause prolongs the wait by at most a quarter, so a short batch is not held up.
+        sleep((start.elapsed() / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
         let daemon = daemon.with_new_deadline();
         let answer = get(&daemon, &batch.id).await;
         match answer.and_then(|answer| answer.parse()) {

@@ -45,6 +45,8 @@ pub struct DaemonClient {
     /// Whether requests ask for the header that explains the choice of a node.
     explains: bool,
     credentials: Credentials,
+    /// Has the connection of a client that polls. Otherwise each request opens its own, which cannot be stale.
+    polling: Option<Client>,
 }
 
 /// How this program authenticates itself if the mesh has a key, and how it verifies the daemon.
@@ -109,6 +111,7 @@ impl DaemonClient {
             explains: false,
             hint: "--timeout sets a longer time",
             credentials,
+            polling: None,
         }
     }
 
@@ -136,7 +139,18 @@ impl DaemonClient {
 
     /// The same daemon with a new deadline.
     pub fn with_new_deadline(&self) -> Self {
-        Self::new(self.url.clone(), self.timeout, self.credentials.clone())
+        Self {
+            polling: self.polling.clone(),
+            ..Self::new(self.url.clone(), self.timeout, self.credentials.clone())
+        }
+    }
+
+    /// The same daemon, for requests that are repeated after a failure. They share one connection, and each has the whole timeout.
+    pub(crate) fn for_polling(&self) -> Self {
+        Self {
+            polling: Some(self.http_client(self.timeout)),
+            ..self.with_new_deadline()
+        }
     }
 
     /// Returns the URL of the daemon.
@@ -430,7 +444,8 @@ impl DaemonClient {
         request: Request<Body>,
         timeout: Duration,
     ) -> Result<Response, ClientError> {
-        let client = self.http_client(timeout);
+        let client = self.polling.clone();
+        let client = client.unwrap_or_else(|| self.http_client(timeout));
         let answer = client.send_request(self.url.address(), request).await;
         let answer = answer.map_err(|error| self.failure(error, timeout))?;
         Ok(answer.into())

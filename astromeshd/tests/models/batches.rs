@@ -6,6 +6,7 @@ mod faults;
 mod files;
 mod forget;
 mod machines;
+mod polling;
 mod servers;
 mod shutdown;
 
