@@ -2,15 +2,13 @@
 
 import asyncio
 import contextlib
-import hashlib
 import math
 import time
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-# Prompts are cached in blocks of this size.
-BLOCK_BYTES = 256
+from prefix_cache import PrefixCache
 
 # A step writes one token of each running answer, and reads so much of the next prompts (8,192 tokens).
 STEP_BYTES = 32 * 1024
@@ -53,7 +51,6 @@ class Job:
     done: asyncio.Event = field(default_factory=asyncio.Event)
     started: float = math.nan
     first_token: float = math.nan
-    prefixes: list[bytes] = field(default_factory=list)
     cached_blocks: int = 0
     unread_bytes: int = 0
 
@@ -63,7 +60,7 @@ class Engine:
 
     def __init__(self, machine: Machine, speed: float) -> None:
         self.machine, self.speed = machine, speed
-        self.cache: OrderedDict[bytes, None] = OrderedDict()
+        self.cache = PrefixCache(machine.cache_bytes)
         self.waiting: deque[Job] = deque()
         self.running: list[Job] = []
         self.arrived = asyncio.Event()
@@ -133,18 +130,8 @@ class Engine:
         self.running.append(job)
         if len(self.running) == self.machine.slots:
             self.free_periods[-1] = (self.free_periods[-1][0], job.started)
-        chain = hashlib.blake2b(digest_size=8)
-        for end in range(BLOCK_BYTES, len(job.prompt) + 1, BLOCK_BYTES):
-            chain.update(job.prompt[end - BLOCK_BYTES : end])
-            job.prefixes.append(chain.digest())
-        job.cached_blocks = next((index for index, prefix in enumerate(job.prefixes) if prefix not in self.cache), len(job.prefixes))
-        job.unread_bytes = max(1, len(job.prompt) - job.cached_blocks * BLOCK_BYTES)
-        # The end of a prompt is evicted before its beginning.
-        for prefix in reversed(job.prefixes):
-            self.cache[prefix] = None
-            self.cache.move_to_end(prefix)
-        while len(self.cache) * BLOCK_BYTES > self.machine.cache_bytes:
-            self.cache.popitem(last=False)
+        change = self.cache.add(job.prompt)
+        job.cached_blocks, job.unread_bytes = change.hits, change.unread_bytes
         return job
 
     def write(self, job: Job, steps: int) -> None:

@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from balancers import Backend
-from engine import BLOCK_BYTES, STEP_SECONDS, Engine, Job, Machine, Period
+from engine import STEP_SECONDS, Engine, Job, Machine, Period
 from messages import HOST, call, read_message, write_message
+from prefix_cache import BLOCK_BYTES
 from processes import ports
 
 MODEL = "model"
@@ -126,7 +127,7 @@ class Mock:
         chat.runs += 1
         self.engine.submit(job)
         await job.done.wait()
-        chat.started, chat.cached_size, chat.prompt_size = job.started, job.cached_blocks, len(job.prefixes)
+        chat.started, chat.cached_size, chat.prompt_size = job.started, job.cached_blocks, len(prompt) // BLOCK_BYTES
         usage = usage_of(job, answer_tokens)
         if is_stream:
             report = b""
