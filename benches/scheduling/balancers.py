@@ -2,7 +2,8 @@
 
 import asyncio
 import json
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -109,16 +110,48 @@ class Smg:
                 options += ["--mesh-peer-urls", f"{HOST}:{mesh_ports[0]}"] if port != gateways[0] else []
             start(f"smg-{port}", program, "launch", *options)
             if port == gateways[0]:
-                await wait_until("SMG knows all servers", partial(self.knows, port, len(backends)))
+                await wait_until("SMG knows all servers", partial(is_ready, port, len(backends)))
         for port in gateways:
-            await wait_until("SMG knows all servers", partial(self.knows, port, len(backends)))
+            await wait_until("SMG knows all servers", partial(is_ready, port, len(backends)))
         if self.has_mesh and len(gateways) > 1:
             # Its gateways find each other by gossip.
             await asyncio.sleep(8)
 
-    @staticmethod
-    async def knows(port: int, count: int) -> bool:
-        return bool(json.loads(await fetch(port, "/readiness"))["healthy_workers"] == count)
+
+@dataclass(frozen=True)
+class VllmRouter:
+    """Its gateways share nothing. With `kv_aware`, each of them follows the caches by the events of the servers."""
+
+    options: tuple[str, ...]
+    metrics_ports: list[int] = field(default_factory=list)
+
+    async def start(self, program: str, gateways: list[int], backends: list[Backend]) -> None:
+        for port in gateways:
+            self.metrics_ports.append(next(ports))
+            options = [
+                *("--host", HOST, "--port", port, "--prometheus-host", HOST, "--prometheus-port", self.metrics_ports[-1]),
+                *("--log-level", "warning", "--worker-startup-check-interval", 1, *self.options),
+                # After this time it routes without the tokens of the prompt, which a busy machine must not cause.
+                *("--prefix-preparation-timeout-ms", 30_000),
+                *("--worker-urls", *(f"http://{HOST}:{backend.port}" for backend in backends)),
+            ]
+            start(f"vllm-router-{port}", program, *options)
+        for port in gateways:
+            await wait_until("vllm-router knows all servers", partial(is_ready, port, len(backends)))
+
+    async def check_kv_events(self) -> None:
+        """Without tokens or valid events, `kv_aware` routes by load and still answers. Its figures would then be too bad."""
+        for port in self.metrics_ports:
+            metrics = (await fetch(port, "/metrics")).decode()
+            inputs = set(re.findall(r'kv_routing_inputs_total{.*result="(\w+)"', metrics))
+            events = set(re.findall(r'kv_events_total{.*status="(\w+)"', metrics))
+            if inputs != {"render"} or events != {"ok"} or "kv_batch_rejections_total" in metrics:
+                raise SystemExit(f"vllm-router has not followed the caches (tokens: {sorted(inputs)}, events: {sorted(events)}): read its log")
+
+
+async def is_ready(port: int, count: int) -> bool:
+    """Whether SMG or vllm-router has so many healthy servers."""
+    return bool(json.loads(await fetch(port, "/readiness"))["healthy_workers"] == count)
 
 
 def body_hash(size: int, *rules: str) -> HaProxy:
@@ -128,6 +161,9 @@ def body_hash(size: int, *rules: str) -> HaProxy:
 
 # In its first minute, SMG would otherwise divert requests to servers whose caches it wants to fill.
 CACHE_AWARE = ("--policy", "cache_aware", "--worker-warmup-secs", "0", "--worker-warmup-divert-every", "0")
+
+# The only setting for which the servers publish the events of their caches.
+KV_AWARE = "kv_aware"
 
 # The settings of each product, by their names.
 SETTINGS: dict[str, dict[str, Balancer]] = {
@@ -146,5 +182,9 @@ SETTINGS: dict[str, dict[str, Balancer]] = {
         "unshared cache": Smg(CACHE_AWARE),
         "prefix_hash": Smg(("--policy", "prefix_hash")),
         "power_of_two": Smg(("--policy", "power_of_two", "--power-of-two-load-metric", "least_requests")),
+    },
+    "vllm-router": {
+        KV_AWARE: VllmRouter(("--policy", "kv_aware", "--kv-aware-completion-history")),
+        "tuned cache": VllmRouter(("--policy", "cache_aware", "--cache-threshold", "0.5", "--balance-abs-threshold", "8")),
     },
 }

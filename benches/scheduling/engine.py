@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from prefix_cache import PrefixCache
+from prefix_cache import Change, PrefixCache
 
 # A step writes one token of each running answer, and reads so much of the next prompts (8,192 tokens).
 STEP_BYTES = 32 * 1024
@@ -58,8 +58,8 @@ class Job:
 class Engine:
     """Begins requests in their order, and keeps an LRU cache of prompt prefixes. Its time runs `speed` times as fast as the real one."""
 
-    def __init__(self, machine: Machine, speed: float) -> None:
-        self.machine, self.speed = machine, speed
+    def __init__(self, machine: Machine, speed: float, on_change: Callable[[Change], None] | None) -> None:
+        self.machine, self.speed, self.on_change = machine, speed, on_change
         self.cache = PrefixCache(machine.cache_bytes)
         self.waiting: deque[Job] = deque()
         self.running: list[Job] = []
@@ -132,6 +132,8 @@ class Engine:
             self.free_periods[-1] = (self.free_periods[-1][0], job.started)
         change = self.cache.add(job.prompt)
         job.cached_blocks, job.unread_bytes = change.hits, change.unread_bytes
+        if self.on_change:
+            self.on_change(change)
         return job
 
     def write(self, job: Job, steps: int) -> None:

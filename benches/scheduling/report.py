@@ -141,10 +141,14 @@ def times(results: Results, workload: str) -> str:
     def text(figure: float) -> str:
         return "–" if math.isnan(figure) else f"{figure:,.{0 if figure >= 10 else 1}f}"
 
-    rows = (
+    rows = [
         [name(it), *(" / ".join(text(results.figure(it, workload, count, key)) for count in results.gateways) for key in columns)]
         for it in results.contenders
-    )
+    ]
+    if WORKLOADS[workload].is_accelerated:
+        trials = [result.figures for trial, result in results.trials if trial.workload == workload]
+        limits = (statistics.fmean(figures.get(f"limit_{key}", math.nan) for figures in trials) for key in columns)
+        rows.append(["the limit: one shared cache, and no waiting", *map(text, limits)])
     return table(["settings", *columns.values()], rows)
 
 

@@ -1,11 +1,12 @@
 #!/usr/bin/env -S python3 -B
-"""Compares how Maia, HAProxy and SMG schedule model requests through several gateways, and prints Markdown tables.
+"""Compares how Maia, HAProxy, SMG and vllm-router schedule model requests through several gateways, and prints Markdown tables.
 
 It needs Linux with unshare and ip, and Python 3.11. The exit code is 1 if a trial could not run, or if a request through Maia failed or
 ran twice, and 3 if this machine does not allow namespaces. README.md beside it describes the workloads.
 """
 
 import argparse
+import importlib.util
 import json
 import os
 import re
@@ -17,7 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
 
-from balancers import SETTINGS
+from balancers import KV_AWARE, SETTINGS
+from kv_events import PACKAGES
 from processes import ISOLATED, can_isolate
 from real_servers import OLLAMA, compile_pace
 from report import MAIA, Results, report
@@ -38,7 +40,7 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("--program", default="target/release/astromeshd", help="the astromeshd to measure (%(default)s)")
     add("--other", metavar="PROGRAM", help="another build of astromeshd, which is measured in the same run")
-    add("--products", nargs="+", choices=list(SETTINGS), default=list(SETTINGS), help="haproxy and smg must be on the PATH (all)")
+    add("--products", nargs="+", choices=list(SETTINGS), default=list(SETTINGS), help="the peers must be on the PATH (all)")
     add("--settings", nargs="+", choices=[name for names in SETTINGS.values() for name in names], help="only these settings of the peers (all)")
     add("--workloads", nargs="+", choices=list(WORKLOADS), help="(all with mocks, or with --model all with real servers)")
     add("--trace", metavar="FILE", default="", help="requests in the format of Mooncake; without them, the workloads that replay them are left out")
@@ -63,6 +65,7 @@ def plan(options: argparse.Namespace, pace_folder: str) -> list[Trial]:
         MAIA: (options.program, "run `cargo build --release --bins`, or name it with --program"),
         "HAProxy": ("haproxy", "install it, or leave it out with --products"),
         "SMG": ("smg", "run `pip install smg`, or leave it out with --products"),
+        "vllm-router": ("vllm-router", "run `pip install vllm-router`, or leave it out with --products"),
     }
     contenders = [(product, product, find(*programs[product])) for product in options.products]
     if options.other:
@@ -74,6 +77,8 @@ def plan(options: argparse.Namespace, pace_folder: str) -> list[Trial]:
             sys.exit("real servers need a model: write one with benches/scheduling/tiny_model.py, and name it with --model")
         if OLLAMA in real_programs and "SMG" in options.products:
             sys.exit("SMG does not accept Ollama, which has no /health: leave it out with --products")
+        if "vllm-router" in options.products:
+            sys.exit("vllm-router needs routes of vLLM, which only the mocks have: leave it out with --products")
         for program in [*real_programs, "cc"]:
             find(program, "install it, or choose other workloads with --workloads")
         compile_pace(Path(pace_folder))
@@ -132,6 +137,8 @@ def heading(options: argparse.Namespace) -> str:
 def main(pace_folder: str) -> int:
     options = parse_options()
     trials = plan(options, pace_folder)
+    if any(trial.setting == KV_AWARE for trial in trials) and not all(map(importlib.util.find_spec, PACKAGES)):
+        sys.exit(f"the setting {KV_AWARE} needs packages: run `pip install {' '.join(PACKAGES.values())}`, or leave it out with --settings")
     if not can_isolate():
         return 3
     pool = ThreadPoolExecutor(options.jobs or 2 * len(os.sched_getaffinity(0)))

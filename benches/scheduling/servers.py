@@ -6,10 +6,12 @@ import json
 import math
 import time
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any, Protocol
 
 from balancers import Backend
 from engine import STEP_SECONDS, Engine, Job, Machine, Period
+from kv_events import CONFIG_METRIC, Publisher, tokenize
 from messages import HOST, call, read_message, write_message
 from prefix_cache import BLOCK_BYTES
 from processes import ports
@@ -71,6 +73,18 @@ STREAM_END = chunk(b"data: [DONE]\n\n") + chunk(b"")
 BYTES_PER_TOKEN = 4
 
 
+def prompt_of(messages: Messages) -> bytes:
+    return "".join(message["content"] for message in messages).encode()
+
+
+# vllm-router asks every server about each request. Real servers would work on that side by side, while the mocks share one process.
+@lru_cache(16)
+def render(body: bytes) -> bytes:
+    """The tokens of a chat request."""
+    tokens = tokenize(prompt_of(json.loads(body)["messages"]))
+    return json.dumps({"request_id": "chat", "model": MODEL, "token_ids": tokens, "sampling_params": {}}).encode()
+
+
 def usage_of(job: Job, answer_tokens: int) -> dict[str, Any]:
     """What vLLM reports with `--enable-prompt-tokens-details`."""
     prompt_tokens = math.ceil(len(job.prompt) / BYTES_PER_TOKEN)
@@ -89,6 +103,7 @@ class Mock:
     engine: Engine
     # The `seed` of a request is its position in this list.
     chats: list[Chat]
+    publisher: Publisher | None
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(asyncio.IncompleteReadError, OSError), contextlib.closing(writer):
@@ -97,6 +112,8 @@ class Mock:
                 path, body = request.first_line[1], await request.body()
                 if path == CHAT:
                     await self.chat(json.loads(body), writer)
+                elif path == f"{CHAT}/render":
+                    write_message(writer, "HTTP/1.1 200 OK", render(body))
                 else:
                     text = self.page(path)
                     write_message(writer, "HTTP/1.1 200 OK" if text else "HTTP/1.1 404 Not Found", text.encode())
@@ -106,7 +123,10 @@ class Mock:
             engine = self.engine
             usage = min(1, engine.held_bytes() / engine.machine.cache_bytes) if engine.machine.context_seconds_per_byte else 0
             gauges = {"num_requests_running": len(engine.running), "num_requests_waiting": len(engine.waiting), "kv_cache_usage_perc": usage}
-            return "".join(f'# TYPE vllm:{name} gauge\nvllm:{name}{{model_name="{MODEL}"}} {value}\n' for name, value in gauges.items())
+            text = "".join(f'# TYPE vllm:{name} gauge\nvllm:{name}{{model_name="{MODEL}"}} {value}\n' for name, value in gauges.items())
+            return text + CONFIG_METRIC if self.publisher else text
+        if path == "/kv_event_sources" and self.publisher:
+            return json.dumps({"0": self.publisher.source})
         models = {"object": "list", "data": [{"id": MODEL, "object": "model", "owned_by": "vllm"}]}
         return {"/v1/models": json.dumps(models), "/version": '{"version": "0.11.0"}', "/health": "{}"}.get(path, "")
 
@@ -121,7 +141,7 @@ class Mock:
 
         if is_stream:
             writer.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n")
-        prompt = "".join(message["content"] for message in chat.messages).encode()
+        prompt = prompt_of(chat.messages)
         answer_tokens = max(1, round(chat.seconds / STEP_SECONDS))
         job = Job(prompt, answer_tokens, on_token)
         chat.runs += 1
@@ -145,13 +165,15 @@ class Mock:
 class MockServers:
     """Mocks in this process. Their time runs `speed` times as fast as the real one."""
 
-    def __init__(self, speed: float = 1) -> None:
-        self.speed = speed
+    def __init__(self, speed: float = 1, has_kv_events: bool = False) -> None:
+        self.speed, self.has_kv_events = speed, has_kv_events
         self.chats: list[Chat] = []
         self.mocks: list[Mock] = []
 
     async def start(self, machines: list[Machine]) -> list[Backend]:
-        self.mocks = [Mock(Engine(machine, self.speed), self.chats) for machine in machines]
+        for machine in machines:
+            publisher = Publisher() if self.has_kv_events else None
+            self.mocks.append(Mock(Engine(machine, self.speed, publisher.publish if publisher else None), self.chats, publisher))
         backends = [Backend(next(ports), machine.slots, needs_parallel=machine.needs_parallel) for machine in machines]
         for mock, backend in zip(self.mocks, backends, strict=True):
             await asyncio.start_server(mock.serve, HOST, backend.port, limit=2**20)

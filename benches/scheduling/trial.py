@@ -10,8 +10,9 @@ import sys
 import time
 from dataclasses import asdict, dataclass
 
-from balancers import SETTINGS
+from balancers import KV_AWARE, SETTINGS, VllmRouter
 from engine import Period
+from limit import limit_figures
 from messages import fetch
 from processes import ports, processor_seconds
 from real_servers import RealServers
@@ -56,12 +57,12 @@ class Result:
 
 
 async def measure(trial: Trial) -> Result:
-    workload = WORKLOADS[trial.workload]
+    workload, balancer = WORKLOADS[trial.workload], SETTINGS[trial.product][trial.setting]
     real_servers = workload.real_server and RealServers(workload.real_server, trial.model_file, trial.pace_folder)
-    servers: Servers = real_servers or MockServers(trial.speed)
+    servers: Servers = real_servers or MockServers(trial.speed, has_kv_events=trial.setting == KV_AWARE)
     backends = await servers.start(workload.machines)
     gateways = [next(ports) for _ in range(trial.gateways)]
-    await SETTINGS[trial.product][trial.setting].start(trial.program, gateways, backends)
+    await balancer.start(trial.program, gateways, backends)
     await warm_up(servers, gateways)
 
     clients = Clients(servers, gateways, trial.seed, trial.seconds, trial.trace, trial.speed, trial.conversations)
@@ -71,6 +72,8 @@ async def measure(trial: Trial) -> Result:
     await workload.run(clients)
     used = processor_seconds() - used_before
     watcher.cancel()
+    if isinstance(balancer, VllmRouter) and trial.setting == KV_AWARE:
+        await balancer.check_kv_events()
 
     errors = clients.errors or [f"a request ran {chat.runs} times" for chat in clients.chats if chat.runs != 1]
     counted = [chat for chat in clients.chats if chat.is_counted and chat.runs]
@@ -85,6 +88,8 @@ async def measure(trial: Trial) -> Result:
     else:
         # The mocks and the clients run in this process, so all other programs belong to the load balancer.
         result.figures["processor_ms"] = 1000 * used / len(clients.chats)
+    if workload.is_accelerated:
+        result.figures.update(limit_figures(clients.chats, workload.machines))
     return result
 
 
