@@ -93,6 +93,12 @@ part_scheduling() {
     step 'compilation of the programs' cargo build --locked --workspace --profile test --bin astromeshd --bin astromeshctl --test astromesh-node
     step 'scheduling with mock servers' optional 'the benchmark of scheduling: it needs namespaces and iproute2' \
         "${run[@]}" --products "${products[@]}" --seconds 4
+    if pip_tool vllm-router==0.2.0 pyzmq==27.3.0 msgpack==1.2.4 cbor2==6.4.1; then
+        step 'scheduling with vllm-router' optional 'the comparison with vllm-router: it needs namespaces and iproute2' \
+            "${run[@]}" --products vllm-router --workloads system-prompts gpu-agents --seconds 4
+    else
+        not_run 'the comparison with vllm-router: it cannot be installed from PyPI'
+    fi
     step 'many waiting users' optional 'the benchmark with many users: it needs namespaces and iproute2' \
         benches/scheduling/many_users.py --program target/debug/astromeshd
     if conda_tool llama.cpp=9222 && conda_tool ollama=0.24.0 && pip_tool gguf==0.19.0; then

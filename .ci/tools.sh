@@ -32,13 +32,14 @@ conda_tool() {
     tool_folder "${1/=/-}" micromamba create --quiet --yes --override-channels --channel conda-forge "$@" --prefix
 }
 
-# pip_tool PACKAGE==VERSION
+# pip_tool PACKAGE==VERSION...: the python3 on the PATH can then import these packages.
 pip_tool() {
-    tool_folder "${1/==/-}" pip_install "$1"
+    tool_folder "${1/==/-}" pip_install "$@"
 }
 
 pip_install() {
-    python3 -m venv "$2" && "$2/bin/pip" install --quiet --disable-pip-version-check "$1"
+    local folder=${*: -1}
+    python3 -m venv "$folder" && "$folder/bin/pip" install --quiet --disable-pip-version-check "${@:1:$#-1}"
 }
 
 # cargo_tool CRATE@VERSION: without optimizations, which would take longer than all runs of the tool. Some tools ask
