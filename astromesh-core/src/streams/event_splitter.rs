@@ -1,9 +1,9 @@
 //! Cuts a stream into whole events while it arrives: server-sent events, or one JSON object a line as Ollama sends them.
 //!
-//! Each byte is looked at once, so the time grows with the length of the stream, however long its events are.
+//! No byte is looked at again with a later part, so the time grows with the length of the stream, however long its events are.
 
 use hyper::body::Bytes;
-use memchr::memchr_iter;
+use memchr::{memchr_iter, memrchr};
 
 /// A longer event is not held until it is whole: it is a picture or a sound, and not text.
 pub const MAX_HELD_BYTES: usize = 1_024 * 1_024;
@@ -81,16 +81,23 @@ impl EventEnds {
     /// Returns where the first and the last event end that the next part of the stream completes.
     pub fn find(&mut self, part: &[u8]) -> Option<(usize, usize)> {
         let first = self.next_end(part)?;
-        let mut last = first;
-        while let Some(length) = self.next_end(&part[last..]) {
-            last += length;
+        // The search for the last one goes backwards, so the events between are not looked at.
+        let rest = &part[first..];
+        let line_start = |end: usize| memrchr(b'\n', &rest[..end]).map_or(0, |newline| newline + 1);
+        let mut last = line_start(rest.len());
+        self.has_text = is_text(&rest[last..]);
+        while last > 0 && self.delimiter == Delimiter::EmptyLine {
+            let start = line_start(last - 1);
+            if !is_text(&rest[start..last - 1]) {
+                break;
+            }
+            last = start;
         }
-        Some((first, last))
+        Some((first, first + last))
     }
 
     /// Reads `part` up to the end of the next event, and returns where that is.
     fn next_end(&mut self, part: &[u8]) -> Option<usize> {
-        let is_text = |line: &[u8]| line.iter().any(|byte| *byte != b'\r');
         let mut start = 0;
         for newline in memchr_iter(b'\n', part) {
             let is_empty = !self.has_text && !is_text(&part[start..newline]);
@@ -103,6 +110,10 @@ impl EventEnds {
         self.has_text |= is_text(&part[start..]);
         None
     }
+}
+
+fn is_text(line: &[u8]) -> bool {
+    line.iter().any(|byte| *byte != b'\r')
 }
 
 impl EventSplitter {
@@ -185,6 +196,33 @@ impl SplitEvents {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(0), ..ProptestConfig::default() })]
+
+        #[test]
+        fn the_ends_are_those_that_a_search_byte_by_byte_finds(
+            parts in vec(vec(prop::sample::select(&b"\n\n\ra"[..]), 0..12), 1..6),
+        ) {
+            for delimiter in [Delimiter::EmptyLine, Delimiter::Newline] {
+                let (mut ends, mut has_text) = (EventEnds::new(delimiter), false);
+                for part in &parts {
+                    let mut expected = Vec::new();
+                    for (place, byte) in part.iter().enumerate() {
+                        if *byte == b'\n' && (!has_text || delimiter == Delimiter::Newline) {
+                            expected.push(place + 1);
+                        }
+                        has_text = *byte == b'a' || has_text && *byte == b'\r';
+                    }
+                    let expected = expected.first().copied().zip(expected.last().copied());
+                    prop_assert_eq!(ends.find(part), expected);
+                }
+            }
+        }
+    }
 
     #[test]
     fn only_whole_events_pass() {
