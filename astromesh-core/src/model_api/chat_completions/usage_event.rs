@@ -1,10 +1,10 @@
 //! The event with the numbers of tokens, which ends a stream if its request has `stream_options.include_usage`.
 
 use crate::json_tree;
+use crate::model_api::markers::Markers;
 use crate::streams::event_splitter::Delimiter;
 use crate::streams::sse::Parser;
 use hyper::body::Bytes;
-use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -12,14 +12,14 @@ use std::sync::LazyLock;
 
 /// These whole events without the one that has only the number of tokens.
 pub fn without_usage(events: Bytes) -> Bytes {
-    static USAGE: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"usage\""));
-    if USAGE.find(&events).is_none() {
+    static USAGE: LazyLock<Markers> = LazyLock::new(|| Markers::new(&["\"usage\""]));
+    if !USAGE.are_in(&events) {
         return events;
     }
     let mut kept = Vec::with_capacity(events.len());
     let mut last_start = 0;
     for event in Delimiter::EmptyLine.split(&events) {
-        if !is_usage(event) {
+        if !USAGE.are_in(event) || !is_usage(event) {
             last_start = kept.len();
             kept.extend_from_slice(event);
             continue;
