@@ -8,6 +8,7 @@ mod items;
 mod limit;
 mod messages;
 mod responses;
+mod unread;
 
 pub(super) use follow::has_value;
 
@@ -27,9 +28,7 @@ use items::Items;
 use memchr::memmem;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
-
-/// Received events are read when there are so many bytes, or when the answer breaks off.
-const MAX_UNREAD_BYTES: usize = 64 * 1_024;
+use unread::UnreadEvents;
 
 /// A longer answer cannot go on.
 const MAX_TEXT_BYTES: usize = 256 * 1_024;
@@ -45,8 +44,7 @@ const MIN_REPEATED_CHARS: usize = 10;
 pub(super) struct SentAnswer {
     api: ModelApi,
     framing: Framing,
-    unread: Vec<Bytes>,
-    unread_bytes: usize,
+    unread: UnreadEvents,
     /// What is said so far.
     pub(super) text: String,
     pub(super) thoughts: String,
@@ -128,8 +126,7 @@ impl SentAnswer {
         Self {
             api,
             framing: Framing::new(api),
-            unread: Vec::new(),
-            unread_bytes: 0,
+            unread: UnreadEvents::new(answer.delimiter()),
             text: String::new(),
             thoughts: String::new(),
             tokens: 0,
@@ -260,11 +257,8 @@ impl SentAnswer {
                 other => return other,
             }
         } else if !whole.trim_ascii().is_empty() {
-            self.unread_bytes += whole.len();
             self.unread.push(whole.clone());
-            if self.unread_bytes > MAX_UNREAD_BYTES {
-                self.read();
-            }
+            while self.unread.is_over_limit() && self.read_oldest() {}
         }
         let events = SplitEvents { long, whole }.joined();
         match last_error {
@@ -328,13 +322,19 @@ impl SentAnswer {
 
     /// Reads the events that have passed.
     pub(super) fn read(&mut self) {
-        self.unread_bytes = 0;
-        for events in std::mem::take(&mut self.unread) {
-            self.end.has_last_event |= has_done(&events);
-            for mut event in self.framing.read(&events) {
-                self.follow(&mut event);
-            }
+        while self.read_oldest() {}
+    }
+
+    /// Reads the oldest ones of them. Returns whether there were any.
+    fn read_oldest(&mut self) -> bool {
+        let Some(events) = self.unread.pop() else {
+            return false;
+        };
+        self.end.has_last_event |= has_done(&events);
+        for mut event in self.framing.read(&events) {
+            self.follow(&mut event);
         }
+        true
     }
 
     /// Makes events of the rest a part of the answer.

@@ -128,9 +128,11 @@ impl Framing {
                 .filter_map(|line| json_tree::parse(line).ok())
                 .collect();
         }
-        let events = Parser::default().take(events).unwrap_or_default();
-        let data = events.iter().map(|event| event.data.as_str());
-        data.filter_map(|data| json_tree::parse(data.as_bytes()).ok())
+        // An event that is no UTF-8 must not hide those that have arrived with it.
+        let parse = |event| Parser::default().take(event).unwrap_or_default();
+        let events = self.delimiter.split(events).flat_map(parse);
+        events
+            .filter_map(|event| json_tree::parse(event.data.as_bytes()).ok())
             .collect()
     }
 
@@ -145,5 +147,16 @@ impl Framing {
             }
             _ => format!("data: {event}\n\n"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_that_is_no_text_hides_no_other() {
+        let events = b"data: 1\n\ndata: \"\xff\"\n\ndata: 2\n\n";
+        assert_eq!(Framing::new(ModelApi::ChatCompletions).read(events), [1, 2]);
     }
 }
