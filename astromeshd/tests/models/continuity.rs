@@ -1,6 +1,7 @@
 //! Tests what a client gets if the server of a streamed answer breaks off. The model servers are mocks; `tests/real_model/run` has real
 //! ones.
 
+mod bursts;
 mod complete_answers;
 mod faulty_mesh;
 mod refusals;

@@ -6,13 +6,15 @@ use crate::sending::open_request::OpenRequest;
 use crate::server::endpoint::client::ProviderClient;
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::local_address::{CHECK_INTERVAL, LocalAddress};
-use astromesh_core::http::response::Response;
+use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::{Body, BoxError, empty};
+use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::answer_reader::{AnswerReader, TextAnswer};
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
 use maia::selector::RequestGuard;
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -22,12 +24,24 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 /// Shorter pauses in an answer are not watched. Watching the pause after each token would cost more than forwarding the token.
 const SHORT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Events that have arrived together are joined until they have so many bytes.
+const JOINED_BYTES: usize = 16 * 1_024;
+
+/// What a body returns.
+type NextFrame = Option<Result<Frame<Bytes>, BoxError>>;
+
 /// The body of an answer. It counts as in flight until it is dropped. It breaks off if there is no use in waiting for the rest: the server
 /// is [given up](crate::health::Health::given_up), or this node stops to run models.
 pub(crate) struct AnswerBody {
     body: Body,
     reader: AnswerReader,
     status: AnswerStatus,
+    /// Whether it is a stream of text in chunks, whose events may be [joined](Self::join).
+    is_joinable: bool,
+    /// The frame after some joined events. The reader has read it, but its outcome is not published yet.
+    after_joined: Option<NextFrame>,
+    /// Whether the last frame was returned in place of a pause of the server's body.
+    has_hidden_pause: bool,
     /// It is dropped before the slot, so the next request does not see this one in the load.
     _in_flight: RequestGuard,
     /// `None` when this node has stopped to run models.
@@ -64,11 +78,15 @@ impl AnswerBody {
             open.record(reader.outcome());
             status.update(&reader);
         }
+        let is_text_stream = text.is_some() && is_stream(response.headers());
         response.map(|body| {
             Body::new(Self {
+                is_joinable: is_text_stream && body.size_hint().exact().is_none(),
                 body,
                 reader,
                 status,
+                after_joined: None,
+                has_hidden_pause: false,
                 open: Some(open),
                 limit: client.idle_timeout,
                 local: local.unwrap_or_default(),
@@ -79,6 +97,57 @@ impl AnswerBody {
                 _in_flight: in_flight,
             })
         })
+    }
+
+    /// Gives the reader a frame of the server.
+    fn read(&mut self, frame: &NextFrame) {
+        let is_last = self.body.is_end_stream();
+        let is_output = self.reader.read_frame(frame.as_ref(), is_last);
+        if let (Some(Ok(frame)), Some(open)) = (frame, &mut self.open)
+            && let Some(part) = frame.data_ref()
+        {
+            open.received(part, is_output);
+        }
+    }
+
+    /// Tells all later steps what the reader has found.
+    fn publish(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.record(self.reader.outcome());
+        }
+        self.status.update(&self.reader);
+    }
+
+    /// Whether the answer has output, and has not ended.
+    fn is_flowing(&self) -> bool {
+        self.reader.has_output() && *self.reader.outcome() == AnswerOutcome::Abandoned
+    }
+
+    /// Returns `first` with the events that have arrived behind it, so that each later step and each write handles many at once. It waits for
+    /// none. An event that ends the answer keeps a frame of its own: later steps decide by the frame what a client gets of a failure.
+    fn join(&mut self, first: Bytes, context: &mut Context<'_>) -> Bytes {
+        let mut joined = Vec::new();
+        while first.len().max(joined.len()) < JOINED_BYTES {
+            let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+                self.has_hidden_pause = true;
+                break;
+            };
+            self.read(&frame);
+            let data = frame.as_ref().and_then(|it| it.as_ref().ok()?.data_ref());
+            let Some(data) = data.filter(|_| self.is_flowing()) else {
+                self.after_joined = Some(frame);
+                break;
+            };
+            if joined.is_empty() {
+                joined.extend_from_slice(&first);
+            }
+            joined.extend_from_slice(data);
+        }
+        if joined.is_empty() {
+            first
+        } else {
+            joined.into()
+        }
     }
 }
 
@@ -160,11 +229,23 @@ impl hyper::body::Body for AnswerBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
+        if let Some(frame) = this.after_joined.take() {
+            this.publish();
+            return Poll::Ready(frame);
+        }
+        let has_hidden_pause = take(&mut this.has_hidden_pause);
         let frame = Pin::new(&mut this.body).poll_frame(context);
         let Some(open) = &mut this.open else {
             return frame;
         };
         let frame = match frame {
+            // The body pauses before an error, because hyper's server discards what it has not sent by then.
+            Poll::Ready(error @ Some(Err(_))) if has_hidden_pause => {
+                this.read(&error);
+                this.after_joined = Some(error);
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             Poll::Ready(frame) => frame,
             Poll::Pending => {
                 if let Poll::Ready(reason) = this.halted.as_mut().poll(context) {
@@ -191,27 +272,27 @@ impl hyper::body::Body for AnswerBody {
         };
         (this.paused, this.long_pause) = (None, None);
         let had_failed = this.reader.outcome().is_failure();
-        let is_output = this
-            .reader
-            .read_frame(frame.as_ref(), this.body.is_end_stream());
-        if let Some(Ok(frame)) = &frame
-            && let Some(part) = frame.data_ref()
-        {
-            open.received(part, is_output);
+        let was_flowing = this.is_flowing();
+        this.read(&frame);
+        if this.is_joinable && was_flowing && this.is_flowing() {
+            let join = |first| this.join(first, context);
+            return Poll::Ready(frame.map(|frame| Ok(frame?.map_data(join))));
         }
         if !had_failed {
-            open.record(this.reader.outcome());
-            this.status.update(&this.reader);
+            this.publish();
         }
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.after_joined.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        match self.after_joined {
+            Some(_) => SizeHint::default(),
+            None => self.body.size_hint(),
+        }
     }
 }
 
