@@ -35,6 +35,9 @@ const SLOWEST: usize = 16 * 1_024;
 /// So much of a body is read before other requests on the same thread have their turn.
 const MAX_AT_ONCE: usize = 256 * 1_024;
 
+/// While there is plenty of memory, the buffer for a body of a known length grows by this factor.
+const LEAP_FACTOR: usize = 8;
+
 /// A body up to this length never waits for memory.
 const SMALL_BYTES: usize = 64 * 1_024;
 
@@ -142,6 +145,7 @@ struct Upload {
     data: Vec<u8>,
     /// Its announced length, or the longest one allowed.
     expected: usize,
+    is_announced: bool,
     /// The memory that waiting bodies leave to it.
     claim: usize,
     since: Instant,
@@ -152,6 +156,14 @@ impl Upload {
     fn seconds_left(&self) -> f64 {
         let length = self.data.len() as f64;
         (self.expected as f64 - length) / length * self.since.elapsed().as_secs_f64()
+    }
+
+    /// Room for `length` bytes from which few steps lead to the announced length, if there is one. The system clears each page of each
+    /// new buffer, which costs more than to receive the bytes. Doubling would fill up to three times the length of the body.
+    fn leap(&self, length: usize) -> Option<usize> {
+        let first = Some(self.expected).filter(|_| self.is_announced);
+        let rooms = std::iter::successors(first, |room| Some(room / LEAP_FACTOR));
+        rooms.take_while(|room| *room >= length.max(1)).last()
     }
 
     /// The memory that it will need soon.
@@ -315,7 +327,8 @@ impl Bodies {
         }
         let expected = size.exact().map_or(longest, |length| length as usize);
         let (mut start, mut read, mut at_once) = (Instant::now(), 0, 0);
-        let upload = self.begin(expected, uploader.as_ref().map(|it| it.client.clone()));
+        let client = uploader.as_ref().map(|it| it.client.clone());
+        let upload = self.begin(expected, size.exact().is_some(), client);
         loop {
             let is_large = read.max(size.lower() as usize) > SMALL_BYTES;
             if let Some(uploader) = uploader.take_if(|_| is_large) {
@@ -396,7 +409,7 @@ impl Bodies {
         queue
     }
 
-    fn begin(&self, expected: usize, client: Option<ClientName>) -> Uploading {
+    fn begin(&self, expected: usize, is_announced: bool, client: Option<ClientName>) -> Uploading {
         let mut used = self.memory.used.lock();
         let place = used.next;
         used.next += 1;
@@ -404,6 +417,7 @@ impl Bodies {
             client,
             data: Vec::new(),
             expected,
+            is_announced,
             claim: 0,
             since: Instant::now(),
         };
@@ -490,8 +504,14 @@ impl Uploading {
         let mut used = self.memory.used.lock();
         let upload = used.uploads.get(&self.place).ok_or(Refused::NoRoom)?;
         let (length, room) = (upload.data.len() + data.len(), upload.data.capacity());
+        let leap = upload.leap(length).filter(|leap| {
+            // Memory that is not used yet must not be missed by others.
+            used.bytes - room + leap <= self.memory.most_bytes / 4
+        });
         let wanted = if length <= room {
             room
+        } else if let Some(leap) = leap {
+            leap
         } else {
             // Doubling avoids copies, and no body needs more than its announced length.
             length.max((2 * room).min(upload.expected))
@@ -588,9 +608,9 @@ mod tests {
     #[test]
     fn an_upload_that_is_nearly_complete_stays() {
         let bodies = bodies(10);
-        let (first, last) = (bodies.begin(6, None), bodies.begin(6, None));
+        let (first, last) = (bodies.begin(6, true, None), bodies.begin(6, true, None));
         assert!(push(&first, b"12345") && push(&last, b"1234"));
-        assert!(push(&first, b"6") && push(&bodies.begin(1, None), b"1"));
+        assert!(push(&first, b"6") && push(&bodies.begin(1, true, None), b"1"));
         assert!(!push(&last, b"5"), "it was rejected");
         assert!(last.finish().is_err());
         assert_eq!(&*first.finish().ok().expect("it is complete"), b"123456");
@@ -600,7 +620,7 @@ mod tests {
     #[test]
     fn a_slow_upload_gives_way_to_a_fast_one() {
         let bodies = bodies(10);
-        let (slow, fast) = (bodies.begin(9, None), bodies.begin(9, None));
+        let (slow, fast) = (bodies.begin(9, true, None), bodies.begin(9, true, None));
         assert!(push(&slow, b"12345678"));
         let minute = Duration::from_secs(60);
         let mut used = bodies.memory.used.lock();
@@ -614,26 +634,46 @@ mod tests {
     #[test]
     fn a_complete_body_counts_until_its_last_byte_is_dropped() {
         let bodies = bodies(10);
-        let first = bodies.begin(8, None);
+        let first = bodies.begin(8, true, None);
         assert!(push(&first, b"12345678"));
         let complete = first.finish().ok().expect("it is complete");
         let part = complete.slice(2..4);
         drop(complete);
-        assert!(!push(&bodies.begin(3, None), b"123"));
+        assert!(!push(&bodies.begin(3, true, None), b"123"));
         drop(part);
-        assert!(push(&bodies.begin(3, None), b"123"));
+        assert!(push(&bodies.begin(3, true, None), b"123"));
     }
 
     #[test]
     fn memory_of_a_rejected_upload_is_given_back() {
         let bodies = bodies(1_000);
-        let upload = bodies.begin(100, None);
+        let upload = bodies.begin(100, true, None);
         for _ in 0..90 {
             assert!(push(&upload, b"1"));
         }
         assert!((90..=100).contains(&bodies.memory.used.lock().bytes));
         drop(upload);
         assert_eq!(bodies.memory.used.lock().bytes, 0);
+    }
+
+    #[test]
+    fn a_buffer_grows_in_few_steps_only_with_a_known_length_and_plenty_of_memory() {
+        let doubled = [10, 20, 40, 80, 160, 320, 640];
+        for (most_bytes, is_announced, expected) in [
+            (4_000, true, &[10, 80, 640][..]),
+            (4_000, false, &doubled),
+            (2_000, true, &[10, 80, 160, 320, 640]),
+        ] {
+            let bodies = bodies(most_bytes);
+            let upload = bodies.begin(640, is_announced, None);
+            let mut rooms = Vec::new();
+            for _ in 0..64 {
+                assert!(push(&upload, &[0; 10]));
+                rooms.push(bodies.memory.used.lock().bytes);
+            }
+            rooms.dedup();
+            assert_eq!(rooms, expected);
+        }
     }
 
     #[tokio::test]
@@ -706,7 +746,7 @@ mod tests {
     #[test]
     fn the_claim_of_an_upload_that_sends_nothing_lapses() {
         let bodies = bodies(10);
-        let (silent, next) = (bodies.begin(9, None), bodies.begin(9, None));
+        let (silent, next) = (bodies.begin(9, true, None), bodies.begin(9, true, None));
         assert_eq!(
             [silent.claim(9), next.claim(9)],
             [Claim::Made, Claim::NoRoom]
