@@ -3,8 +3,7 @@
 
 use crate::http::allowed_hosts::AllowList;
 use crate::http::local_address::LocalAddress;
-use crate::http::{Body, ConnectError, HttpError, Pool, PoolSettings, Reach, full};
-use hyper::body::Bytes;
+use crate::http::{Body, ConnectError, HttpError, Pool, PoolSettings, Reach, SplicedBytes};
 use hyper::http::Extensions;
 use hyper::{Request, Response, Uri};
 use maia::Url;
@@ -73,13 +72,13 @@ impl OutboundClient {
     /// If there is no response.
     pub async fn send_idempotent(
         &self,
-        request: Request<Bytes>,
+        request: Request<impl Into<SplicedBytes>>,
     ) -> Result<Response<Body>, HttpError> {
         let url = self.check(&request)?;
-        let (mut head, body) = request.into_parts();
+        let (mut head, body) = request.map(Into::into).into_parts();
         let local = local_address(&mut head.extensions);
         let send = |is_again| {
-            let body = full(body.clone());
+            let body = body.clone().into_body();
             local.wait(self.pool.send_parts(&url, &head, body, is_again))
         };
         match send(false).await {

@@ -33,7 +33,6 @@ use maia::NodeId;
 use maia::selector::{LowestCost, Prompt, RequestInfo, Selector};
 use serde_json::Value;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::ops::Range;
 use std::sync::Arc;
 
 /// Request header between nodes: [`ModelRequest::appended_bytes`].
@@ -475,15 +474,6 @@ impl ModelRequest {
             model: name.to_owned(),
             query,
             body,
-            ..self.clone()
-        }
-    }
-
-    /// The same request with `text` at this place of its body.
-    pub(crate) fn with_text(&self, place: Range<usize>, text: &str) -> Self {
-        let (before, after) = (&self.body[..place.start], &self.body[place.end..]);
-        Self {
-            body: [before, text.as_bytes(), after].concat().into(),
             ..self.clone()
         }
     }

@@ -24,7 +24,7 @@ use astromesh_core::config::settings::{self, ProviderKind};
 use astromesh_core::http::allowed_hosts::is_public;
 use astromesh_core::http::outbound::Destination;
 use astromesh_core::http::response::{Response, disable_buffering, is_event_stream};
-use astromesh_core::http::{Body, read_bounded};
+use astromesh_core::http::{Body, SplicedBytes, read_bounded};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::row::Dialect;
 use astromesh_core::text::secret_filter::SecretFilter;
@@ -140,22 +140,22 @@ impl Endpoint {
         request: &ModelRequest,
         headers: &HeaderMap,
     ) -> Result<Response, NoAnswer> {
-        let send = |request: &ModelRequest| {
+        let send = |body: SplicedBytes| {
             let may_run_twice = !request.has_acting_tools;
-            client.send(self.request(request, headers), may_run_twice)
+            client.send(self.request(request, headers).map(|_| body), may_run_twice)
         };
         let Some(asking) = asking_for_usage(request) else {
-            return send(request).await;
+            return send(request.body.clone().into()).await;
         };
         let knows_option = self.usage_option.of(&request.model);
         if knows_option == Some(false) {
-            return send(&without_option(request)).await;
+            return send(without_option(request).into()).await;
         }
-        let mut sent = send(&asking.request).await;
+        let mut sent = send(asking.body).await;
         let status = sent.as_ref().map(|response| response.status().as_u16());
         if matches!(status, Ok(400 | 422)) && knows_option.is_none() {
             // Either the request is wrong, or the model does not know the option.
-            let sent = send(&without_option(request)).await;
+            let sent = send(without_option(request).into()).await;
             if let Ok(response) = &sent
                 && response.status().is_success()
             {

@@ -4,11 +4,13 @@
 use crate::formats::answer::events::with_changed_events;
 use crate::formats::request::ModelRequest;
 use crate::formats::request::json_reader::place_of_field;
+use astromesh_core::http::SplicedBytes;
 use astromesh_core::http::response::Response;
 use astromesh_core::json_tree;
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::chat_completions::usage_event::without_usage;
 use astromesh_core::model_api::row::Tokens;
+use hyper::body::Bytes;
 use hyper::header::CONTENT_LENGTH;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
@@ -51,7 +53,7 @@ impl OptionSupport {
 
 /// A request with the option.
 pub(crate) struct AskingForUsage {
-    pub(crate) request: ModelRequest,
+    pub(crate) body: SplicedBytes,
     /// Whether the client did not ask for it.
     pub(crate) is_unwanted: bool,
 }
@@ -65,7 +67,7 @@ pub(crate) fn asking_for_usage(request: &ModelRequest) -> Option<AskingForUsage>
     let (place, text) = match request.includes_usage {
         Some(true) => {
             return Some(AskingForUsage {
-                request: request.clone(),
+                body: request.body.clone().into(),
                 is_unwanted: false,
             });
         }
@@ -83,22 +85,21 @@ pub(crate) fn asking_for_usage(request: &ModelRequest) -> Option<AskingForUsage>
         }
     };
     Some(AskingForUsage {
-        request: request.with_text(place, &text),
+        body: SplicedBytes::new(&request.body, place, text.into()),
         is_unwanted: true,
     })
 }
 
-/// The same request for a server that does not know the option.
-pub(crate) fn without_option(request: &ModelRequest) -> ModelRequest {
+/// The body of the request for a server that does not know the option.
+pub(crate) fn without_option(request: &ModelRequest) -> Bytes {
     let fields = json_tree::parse_shallow::<BTreeMap<String, Box<RawValue>>>(&request.body);
-    let mut request = request.clone();
     if let Ok(mut fields) = fields
         && fields.remove(FIELD).is_some()
     {
         let body = serde_json::to_vec(&fields).expect("text keys always make JSON");
-        request.body = body.into();
+        return body.into();
     }
-    request
+    request.body.clone()
 }
 
 /// The response without the event, if it is marked.
@@ -160,10 +161,10 @@ mod tests {
             let request = ModelRequest::read(api, None, &headers, before.into());
             let request = request.expect("it names a model");
             let asking = asking_for_usage(&request);
-            let body = asking.as_ref().map(|asking| &asking.request.body[..]);
-            assert_eq!(body, after.map(str::as_bytes), "{before}");
+            let body = asking.map(|asking| asking.body.to_bytes());
+            assert_eq!(body.as_deref(), after.map(str::as_bytes), "{before}");
             let plain = without_option(&request);
-            assert!(memmem::find(&plain.body, FIELD.as_bytes()).is_none());
+            assert!(memmem::find(&plain, FIELD.as_bytes()).is_none());
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::server::endpoint::own_mesh::OwnMesh;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;
-use astromesh_core::http::{Body, HttpError, chain, full, read_bounded};
+use astromesh_core::http::{Body, HttpError, SplicedBytes, chain, read_bounded};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_router::keep_connection;
 use hyper::body::Bytes;
@@ -127,19 +127,24 @@ impl ProviderClient {
     /// that it uses.
     pub(crate) async fn send(
         &self,
-        mut request: Request<Bytes>,
+        request: Request<impl Into<SplicedBytes>>,
         may_run_twice: bool,
     ) -> Result<Response<Body>, NoAnswer> {
+        let mut request: Request<SplicedBytes> = request.map(Into::into);
         let local = LocalAddress::default();
         request.extensions_mut().insert(local.clone());
         let response = async {
             #[cfg(test)]
             if let Some(network) = &self.simulated {
-                return network.answer(request).await;
+                return network.answer(request.map(|body| body.to_bytes())).await;
             }
             match may_run_twice {
                 true => self.outbound.send_idempotent(request).await,
-                false => self.outbound.send(request.map(full)).await,
+                false => {
+                    self.outbound
+                        .send(request.map(SplicedBytes::into_body))
+                        .await
+                }
             }
         };
         match timeout(self.first_byte_timeout, response).await {
