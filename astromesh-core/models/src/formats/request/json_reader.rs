@@ -180,6 +180,11 @@ impl<'a> JsonReader<'a> {
     }
 
     /// The JSON at a place that this reader has returned.
+    pub(crate) fn bytes(&self, place: Range<usize>) -> &'a [u8] {
+        &self.json[place]
+    }
+
+    /// The same, if it is UTF-8.
     pub(crate) fn text(&self, place: Range<usize>) -> Result<&'a str, InvalidJson> {
         let start = place.start;
         str::from_utf8(&self.json[place]).map_err(|error| InvalidJson {

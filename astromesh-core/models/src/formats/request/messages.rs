@@ -20,7 +20,7 @@ type TextHash = fn(&mut JsonReader<'_>, u64) -> Result<u64, InvalidJson>;
 pub(crate) struct Messages<'a> {
     pub(crate) all: Vec<Message>,
     /// The JSON with the texts of the first message of a user or a tool.
-    first: Option<Vec<&'a str>>,
+    first: Option<Vec<&'a [u8]>>,
 }
 
 /// Who speaks in a message.
@@ -40,7 +40,7 @@ impl<'a> Messages<'a> {
             reader.array(|reader| messages.read_one(reader))?;
         } else {
             let content = Part::read(reader)?;
-            messages.add_other(reader, &[Some(content)])?;
+            messages.add_other(reader, &[Some(content)]);
         }
         Ok(messages)
     }
@@ -50,7 +50,7 @@ impl<'a> Messages<'a> {
         let stable: TextHash = |reader, seed| Ok(session_id::hash(reader.string()?, seed));
         let parts = self.first.as_ref()?.iter();
         Some(parts.fold(seed, |seed, part| {
-            let mut reader = JsonReader::new(part.as_bytes());
+            let mut reader = JsonReader::new(part);
             hash_texts(&mut reader, stable, seed, MAX_DEPTH).unwrap_or(seed)
         }))
     }
@@ -75,28 +75,23 @@ impl<'a> Messages<'a> {
             Ok(())
         })?;
         match role {
-            Some(Message::Other(_)) => self.add_other(reader, &parts)?,
+            Some(Message::Other(_)) => self.add_other(reader, &parts),
             Some(message) => self.all.push(message),
             // Items of Responses have no role. Calls, thoughts and the like are of the model.
-            None if is_result => self.add_other(reader, &parts)?,
+            None if is_result => self.add_other(reader, &parts),
             None => self.all.push(Message::Model),
         }
         Ok(())
     }
 
-    fn add_other(
-        &mut self,
-        reader: &JsonReader<'a>,
-        parts: &[Option<Part>],
-    ) -> Result<(), InvalidJson> {
+    fn add_other(&mut self, reader: &JsonReader<'a>, parts: &[Option<Part>]) {
         let parts = parts.iter().flatten();
         if self.first.is_none() {
-            let texts = parts.clone().map(|part| reader.text(part.place.clone()));
-            self.first = Some(texts.collect::<Result<_, _>>()?);
+            let texts = parts.clone().map(|part| reader.bytes(part.place.clone()));
+            self.first = Some(texts.collect());
         }
         let hash = parts.fold(0, |hash, part| chain(hash, part.hash));
         self.all.push(Message::Other(hash));
-        Ok(())
     }
 }
 

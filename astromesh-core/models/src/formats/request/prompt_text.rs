@@ -100,7 +100,9 @@ fn push_texts(
                 next_json(reader).map(|json| hashed.prompt.push(json.as_bytes()))
             }
             "image_url" | "images" | "input_audio" | "source" | "file" | "file_data" => {
-                next_json(reader).map(|json| push_medium(json, hashed))
+                let place = reader.place()?;
+                push_medium(reader.bytes(place), hashed);
+                Ok(())
             }
             _ => reader.skip(),
         }),
@@ -124,9 +126,9 @@ fn push_string(reader: &mut JsonReader<'_>, prompt: &mut Prompt) -> Result<(), I
     Ok(())
 }
 
-fn push_medium(json: &str, hashed: &mut HashedText) {
-    if !matches!(json, "null" | "[]") {
-        let hash = xxh3_64(json.as_bytes()).to_le_bytes();
+fn push_medium(json: &[u8], hashed: &mut HashedText) {
+    if !matches!(json, b"null" | b"[]") {
+        let hash = xxh3_64(json).to_le_bytes();
         hashed.prompt.push(&hash.repeat(MEDIUM_BYTES / hash.len()));
         hashed.media_bytes += MEDIUM_BYTES;
     }
