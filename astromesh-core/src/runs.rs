@@ -2,6 +2,7 @@
 //! requests and `astromeshctl` all ask the same [`RunJudge`](judge::RunJudge).
 
 pub mod body;
+pub mod delta;
 mod event;
 pub mod judge;
 pub mod watcher;

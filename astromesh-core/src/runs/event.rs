@@ -24,6 +24,16 @@ pub(super) enum Ending<'a> {
 }
 
 impl<'a> RunEvent<'a> {
+    /// An event that has only this text.
+    pub(super) fn of_text(delta: &'a str) -> Self {
+        Self {
+            delta,
+            ending: None,
+            has_output: true,
+            is_foreign: false,
+        }
+    }
+
     /// Reads the event `data`, which has this outline.
     pub(super) fn new(outline: &'a Value, data: &[u8]) -> Self {
         let delta = outline["delta"].as_str();

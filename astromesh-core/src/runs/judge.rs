@@ -120,6 +120,15 @@ impl RunJudge {
         outline
     }
 
+    /// Reads an event that has only this text.
+    pub(super) fn read_delta(&mut self, delta: &str) {
+        if !self.is_decided() {
+            self.model_failure = None;
+            self.read_text(delta);
+            self.read_ending(RunEvent::of_text(delta), &[]);
+        }
+    }
+
     /// Reads the next line of JSON Lines. They have no `[DONE]`, so only an `answer` completes them.
     pub(super) fn read_line(&mut self, line: &[u8]) {
         self.form.is_lines = true;

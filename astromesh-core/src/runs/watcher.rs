@@ -1,6 +1,7 @@
 //! Has a run judged while its body passes, without holding the answer.
 
 use super::body::{BodyFormat, START_BYTES, lines};
+use super::delta::Delta;
 use super::judge::{RunJudge, Verdict};
 use crate::http::response::is_json;
 use crate::http::{BoxError, chain};
@@ -149,11 +150,59 @@ impl RunWatcher {
     }
 
     fn read_events(&mut self, whole: &[u8]) {
-        let Ok(events) = Parser::default().take(whole) else {
+        for event in Delimiter::EmptyLine.split(whole) {
+            // Each node on the way watches a run twice, for its client and for its attempt.
+            match Delta::of_event(event) {
+                Some(Delta { delta }) => self.judge.read_delta(&delta),
+                None => self.read_any_event(event),
+            }
+        }
+    }
+
+    fn read_any_event(&mut self, event: &[u8]) {
+        let Ok(events) = Parser::default().take(event) else {
             return self.judge.skip_event(false);
         };
         for event in events {
             self.judge.read_event(event.data.as_bytes());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use maia::Rng;
+
+    #[tokio::test(start_paused = true)]
+    async fn text_is_judged_as_if_its_event_were_parsed_whole() {
+        const EVENTS: [&str; 16] = [
+            r#"{"delta":"a"}"#,
+            r#"{"delta":""}"#,
+            r#"{"delta": "é\n\"\ud83d\ude00"}"#,
+            r#"{"delta":"\ud83d"}"#,
+            r#"{"delta":"a","type":"own"}"#,
+            r#"{"delta":"a","delta":1}"#,
+            "{\"delta\":\n\"a\"}",
+            r#"["a"]"#,
+            r#"{"answer":"a"}"#,
+            r#"{"answer":"b"}"#,
+            r#"{"answer":""}"#,
+            r#"{"error":"no"}"#,
+            r#"{"detail":"busy","n":1}"#,
+            r#"{"choices":[{"finish_reason":"abort"}]}"#,
+            r#"{"step":{}}"#,
+            "[DONE]",
+        ];
+        let watcher = || RunWatcher::new(&HeaderMap::new()).expect("it is no JSON");
+        for seed in 0..2_000 {
+            let (mut rng, mut quick, mut plain) = (Rng::from_seed(seed), watcher(), watcher());
+            for _ in 0..6 {
+                let event = format!("data: {}\n\n", EVENTS[rng.below(EVENTS.len())]);
+                quick.read_events(event.as_bytes());
+                plain.read_any_event(event.as_bytes());
+                assert_eq!(format!("{quick:?}"), format!("{plain:?}"), "seed {seed}");
+            }
         }
     }
 }

@@ -10,6 +10,9 @@ use std::time::Duration;
 /// The default limit for one message. The state of a large mesh is much smaller.
 const MOST_BYTES: usize = 32 * 1_024 * 1_024;
 
+/// Room for an event with a token.
+const USUAL_EVENT_BYTES: usize = 256;
+
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SseEvent {
@@ -132,8 +135,12 @@ impl Parser {
 
 /// An event with this value as JSON.
 pub fn to_event(value: &impl Serialize) -> Bytes {
-    let json = serde_json::to_string(value).expect("text keys and finite numbers always make JSON");
-    format!("data: {json}\n\n").into()
+    let mut event = Vec::with_capacity(USUAL_EVENT_BYTES);
+    event.extend_from_slice(b"data: ");
+    serde_json::to_writer(&mut event, value)
+        .expect("text keys and finite numbers always make JSON");
+    event.extend_from_slice(b"\n\n");
+    event.into()
 }
 
 #[cfg(test)]

@@ -6,17 +6,20 @@ use crate::run::error::RunError;
 use crate::run::transcript::Transcript;
 use astromesh_core::api::RunAnswer;
 use astromesh_core::http::response::{Response, event_stream, json};
+use astromesh_core::runs::delta::Delta;
 use astromesh_core::streams::sse::to_event;
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use serde::Serialize;
-use serde_json::json as value;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 /// The last event.
 const DONE: Bytes = Bytes::from_static(b"data: [DONE]\n\n");
+
+/// The most events that are written at once.
+const MAX_BURST: usize = 1_024;
 
 /// Sends events to the client of a run. The default has no client and ignores them.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +47,7 @@ impl EventSender {
         if let Some(transcript) = &self.transcript {
             transcript.push(text);
         }
-        self.send(&value!({ "delta": text }));
+        self.send(&Delta { delta: text.into() });
     }
 
     /// Sends one event.
@@ -66,7 +69,7 @@ where
             json(StatusCode::OK, &answer)
         });
     }
-    let mut events = drive(|events| {
+    let mut bursts = drive_bursts(|events| {
         let run = run(EventSender {
             client: Some(events.clone()),
             transcript: None,
@@ -76,12 +79,18 @@ where
             drop(events.send(answer.map(Bytes::from)));
         }
     });
-    let first = match events.next().await {
-        Some(Err(error)) => return error.into_response(),
-        first => first,
-    };
-    let events = stream::iter(first).chain(events);
-    event_stream(events.map(|event| event.unwrap_or_else(|error| to_event(&error))))
+    let mut first = bursts.next().await.unwrap_or_default();
+    // An error is the last event.
+    if let [Err(_)] = first[..]
+        && let Some(Err(error)) = first.pop()
+    {
+        return error.into_response();
+    }
+    event_stream(stream::iter([first]).chain(bursts).map(|burst| {
+        let events = burst.into_iter();
+        let events = events.map(|event| event.unwrap_or_else(|error| to_event(&error)));
+        events.collect::<Vec<_>>().concat().into()
+    }))
 }
 
 /// Returns what `task` sends. The stream drives the task, which goes no faster than the stream is read, and ends when it is dropped.
@@ -90,16 +99,28 @@ where
     T: Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
+    drive_bursts(task).flat_map(stream::iter).boxed()
+}
+
+/// The same, with all that the task has sent without a pause in one list. Joined, its events take one write.
+pub(crate) fn drive_bursts<T, F>(
+    task: impl FnOnce(UnboundedSender<T>) -> F,
+) -> BoxStream<'static, Vec<T>>
+where
+    T: Send + 'static,
+    F: Future<Output = ()> + Send + 'static,
+{
     let (sender, mut sent) = unbounded_channel();
     let mut task = task(sender).boxed().fuse();
     stream::poll_fn(move |context| {
-        let next = sent.poll_recv(context);
-        if next.is_pending() {
+        let mut burst = Vec::new();
+        let mut count = sent.poll_recv_many(context, &mut burst, MAX_BURST);
+        if count.is_pending() {
             // At its end, the task drops the sender.
             let _ = task.poll_unpin(context);
-            return sent.poll_recv(context);
+            count = sent.poll_recv_many(context, &mut burst, MAX_BURST);
         }
-        next
+        count.map(|count| (count > 0).then_some(burst))
     })
     .boxed()
 }

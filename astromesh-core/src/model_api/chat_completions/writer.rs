@@ -8,6 +8,7 @@ use crate::streams::sse::to_event;
 use futures_util::stream;
 use hyper::StatusCode;
 use hyper::body::Bytes;
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::fmt::Display;
 use uuid::Uuid;
@@ -23,6 +24,33 @@ pub struct CompletionWriter<M> {
     has_usage: bool,
     /// Whether a chunk has named the role. Only the first one does, because clients join all texts of the chunks.
     has_role: bool,
+}
+
+/// A whole answer, or a chunk of one.
+#[derive(Serialize)]
+struct Completion<'a, C> {
+    id: &'a str,
+    object: &'a str,
+    created: i64,
+    model: String,
+    choices: &'a [C],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<Usage>,
+}
+
+#[derive(Serialize)]
+struct ChunkChoice<'a> {
+    index: u8,
+    delta: ChunkDelta<'a>,
+    finish_reason: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct ChunkDelta<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    role: Option<&'a str>,
 }
 
 impl<M: Display> CompletionWriter<M> {
@@ -74,40 +102,49 @@ impl<M: Display> CompletionWriter<M> {
 
     /// A chunk with a part of the text.
     pub fn text(&mut self, text: &str) -> Bytes {
-        self.chunk(json!({ "content": text }), None)
+        self.chunk(Some(text), None)
     }
 
     /// The events after the text.
     pub fn end(&mut self, answer: &RunAnswer) -> Bytes {
-        let mut events = vec![self.chunk(json!({}), Some(finish_reason(answer)))];
+        let mut events = vec![self.chunk(None, Some(finish_reason(answer)))];
         if self.has_usage {
-            let mut chunk = self.object("chat.completion.chunk", &[]);
-            chunk["usage"] = json!(answer.usage);
+            let chunk = self.object::<Value>("chat.completion.chunk", &[], Some(answer.usage));
             events.push(to_event(&chunk));
         }
         events.push(Bytes::from_static(DONE.as_bytes()));
         events.concat().into()
     }
 
-    fn object(&self, kind: &str, choices: &[Value]) -> Value {
-        json!({
-            "id": self.id, "object": kind, "created": self.created, "model": self.model.to_string(),
-            "choices": choices,
-        })
+    fn object<'a, C>(
+        &'a self,
+        kind: &'a str,
+        choices: &'a [C],
+        usage: Option<Usage>,
+    ) -> Completion<'a, C> {
+        Completion {
+            id: &self.id,
+            object: kind,
+            created: self.created,
+            model: self.model.to_string(),
+            choices,
+            usage,
+        }
     }
 
     fn whole(&self, choices: &[Value], usage: Usage) -> Response {
-        let mut completion = self.object("chat.completion", choices);
-        completion["usage"] = json!(usage);
+        let completion = self.object("chat.completion", choices, Some(usage));
         json(StatusCode::OK, &completion)
     }
 
-    fn chunk(&mut self, mut delta: Value, finish_reason: Option<&str>) -> Bytes {
-        if !std::mem::replace(&mut self.has_role, true) {
-            delta["role"] = "assistant".into();
-        }
-        let choice = json!({"index": 0, "delta": delta, "finish_reason": finish_reason});
-        to_event(&self.object("chat.completion.chunk", &[choice]))
+    fn chunk(&mut self, content: Option<&str>, finish_reason: Option<&str>) -> Bytes {
+        let role = (!std::mem::replace(&mut self.has_role, true)).then_some("assistant");
+        let choice = ChunkChoice {
+            index: 0,
+            delta: ChunkDelta { content, role },
+            finish_reason,
+        };
+        to_event(&self.object("chat.completion.chunk", &[choice], None))
     }
 }
 

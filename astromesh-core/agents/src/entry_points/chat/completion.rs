@@ -1,7 +1,7 @@
 //! The response to a run, as the chat completion that a model would send.
 
 use crate::run::error::RunError;
-use crate::run::event_stream::drive;
+use crate::run::event_stream::drive_bursts;
 use crate::run::outcome::{RunEnd, RunOutcome};
 use crate::run::reader::{Progress, RunReader};
 use astromesh_core::api::RunAnswer;
@@ -10,6 +10,7 @@ use astromesh_core::model_api::chat_completions::writer::CompletionWriter;
 use astromesh_core::model_api::error_reason::error_reason;
 use astromesh_core::streams::sse::to_event;
 use astromesh_models::ApiFormat;
+use futures_util::StreamExt;
 use hyper::body::Bytes;
 use maia::Label;
 use serde_json::{Value, json};
@@ -66,7 +67,7 @@ impl ChatCompletion {
     }
 
     fn stream(mut self, reader: RunReader, response: Response) -> Response {
-        event_stream(drive(|events| async move {
+        let bursts = drive_bursts(|events| async move {
             let send = |event: Bytes| drop(events.send(event));
             let (mut has_text, mut needs_break) = (false, false);
             let mut report = |progress: Progress<'_>| match progress {
@@ -93,7 +94,8 @@ impl ChatCompletion {
                 // OpenAI's clients take a stream that only lacks `[DONE]` for a complete answer.
                 Err(error) => send(to_event(&error_body(&error))),
             }
-        }))
+        });
+        event_stream(bursts.map(|events| events.concat().into()))
     }
 
     /// A chat can only show a text, so other content is an error.
