@@ -1,6 +1,6 @@
 //! The model servers of a scenario: how long they take, when they load a model, and how they fail.
 
-use super::ledger::{Ledger, Question};
+use super::ledger::Ledger;
 use crate::server::endpoint::client::SimulatedNetwork;
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{Body, ConnectError, HttpError};
