@@ -126,7 +126,7 @@ impl SentAnswer {
         Self {
             api,
             framing: Framing::new(api),
-            unread: UnreadEvents::new(answer.delimiter()),
+            unread: UnreadEvents::default(),
             text: String::new(),
             thoughts: String::new(),
             tokens: 0,
