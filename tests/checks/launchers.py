@@ -42,7 +42,7 @@ IN_CONTAINERS = (
     "tests/packaging/systemd.sh",
 )
 # These only name the programs.
-WITHOUT_PROGRAMS = ("tests/checks/busy.sh", "tests/checks/ignored.sh")
+WITHOUT_PROGRAMS = ("tests/checks/busy.sh", "tests/checks/health_rules.py", "tests/checks/ignored.sh")
 
 
 def tracked(*patterns):
