@@ -14,7 +14,13 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from mechanisms import BUILD_TIMEOUT, IS_OFF, TEST_TIMEOUT, copy_tracked_files, insert_switch
+from mechanisms import (
+    BUILD_TIMEOUT,
+    IS_OFF,
+    TEST_TIMEOUT,
+    copy_tracked_files,
+    insert_switch,
+)
 
 SOURCE = "astromesh-core/models/src"
 
