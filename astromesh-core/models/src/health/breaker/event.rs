@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Something that a node has seen of a server. A request has the server's own name of its model.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Event<'a> {
     /// The server gets such a request. If a circuit is half-open, this request tests it.
     Sent(&'a Wanted),

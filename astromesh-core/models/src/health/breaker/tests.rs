@@ -165,7 +165,7 @@ fn only_the_detector_ends_a_stall_and_names_of_models_do_not_fill_the_memory() {
         EngineState::Stalled("has stalled".to_owned()),
     );
     let check = Event::EngineChecked(Some(&stall));
-    let changes = [now, now + SECOND].map(|at| breaker.observe(check.clone(), at).has_changed);
+    let changes = [now, now + SECOND].map(|at| breaker.observe(check, at).has_changed);
     assert_eq!(changes, [true, false]);
     breaker.observe(Event::Answered(&wanted("m", 1)), now);
     breaker.observe(Event::CheckFailed("is away"), now);
