@@ -14,8 +14,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// How long the rest may take. The server has written it already, but Nagle's algorithm may hold it back until a delayed acknowledgement.
-const REST_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long the rest may take. The server has written it already, but Nagle's algorithm may hold it back until a delayed acknowledgement,
+/// which takes 40 ms on Linux. A server that never ends its body delays its next request by this time.
+const REST_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The longest rest of a known length that is read. A longer one costs more than a new connection.
 const MAX_REST_BYTES: u64 = 16 * 1_024;
