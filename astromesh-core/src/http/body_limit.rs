@@ -506,7 +506,7 @@ impl Uploading {
         let (length, room) = (upload.data.len() + data.len(), upload.data.capacity());
         let leap = upload.leap(length).filter(|leap| {
             // Memory that is not used yet must not be missed by others.
-            used.bytes - room + leap <= self.memory.most_bytes / 4
+            used.bytes - room + leap <= self.memory.most_bytes / 16
         });
         let wanted = if length <= room {
             room
@@ -660,9 +660,9 @@ mod tests {
     fn a_buffer_grows_in_few_steps_only_with_a_known_length_and_plenty_of_memory() {
         let doubled = [10, 20, 40, 80, 160, 320, 640];
         for (most_bytes, is_announced, expected) in [
-            (4_000, true, &[10, 80, 640][..]),
-            (4_000, false, &doubled),
-            (2_000, true, &[10, 80, 160, 320, 640]),
+            (16_000, true, &[10, 80, 640][..]),
+            (16_000, false, &doubled),
+            (8_000, true, &[10, 80, 160, 320, 640]),
         ] {
             let bodies = bodies(most_bytes);
             let upload = bodies.begin(640, is_announced, None);
