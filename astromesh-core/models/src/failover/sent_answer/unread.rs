@@ -3,7 +3,6 @@
 //! Parsing an event costs several times as much as forwarding it, and few answers break off. So the events are kept instead. Most of an
 //! event repeats the one before it, so they take little memory when they are compressed.
 
-use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use hyper::body::Bytes;
 use lz4_flex::block::{compress, decompress};
 use std::collections::VecDeque;
@@ -12,8 +11,8 @@ use std::mem::take;
 /// Events are packed when there are so many bytes. Short answers never are.
 const BLOCK_BYTES: usize = 64 * 1_024;
 
-/// The memory for packed events.
-const MAX_PACKED_BYTES: usize = MAX_HELD_BYTES;
+/// The memory for packed events. Each of thousands of streams may take it, and events with `logprobs` hardly compress.
+const MAX_PACKED_BYTES: usize = 128 * 1_024;
 
 /// The length of the packed events. A failover reads them all at once, while the other requests of its thread wait.
 const MAX_EVENT_BYTES: usize = 8 * 1_024 * 1_024;
@@ -103,7 +102,7 @@ mod tests {
     #[test]
     fn a_long_answer_is_not_read_although_several_fields_change() {
         let words = [" a", " \"lighthouse\"", "日本\n"].into_iter().cycle();
-        let events = (0..10_000).zip(words).map(|(number, word)| {
+        let events = (0..2_000).zip(words).map(|(number, word)| {
             let event = json!({
                 "created_at": format!("2026-01-01T00:00:{}Z", number * 7_919), "model": "a model with a long name",
                 "delta": word, "item_id": "x".repeat(60), "sequence_number": number,
