@@ -112,13 +112,18 @@ where
 {
     let (sender, mut sent) = unbounded_channel();
     let mut task = task(sender).boxed().fuse();
+    // The first event comes alone. With an error in its frame, the record of the request would not count it as output.
+    let mut limit = 1;
     stream::poll_fn(move |context| {
         let mut burst = Vec::new();
-        let mut count = sent.poll_recv_many(context, &mut burst, MAX_BURST);
+        let mut count = sent.poll_recv_many(context, &mut burst, limit);
         if count.is_pending() {
             // At its end, the task drops the sender.
             let _ = task.poll_unpin(context);
-            count = sent.poll_recv_many(context, &mut burst, MAX_BURST);
+            count = sent.poll_recv_many(context, &mut burst, limit);
+        }
+        if count.is_ready() {
+            limit = MAX_BURST;
         }
         count.map(|count| (count > 0).then_some(burst))
     })

@@ -79,9 +79,11 @@ impl AnswerBody {
             status.update(&reader);
         }
         let is_text_stream = text.is_some() && is_stream(response.headers());
+        // The client's node may reject a frame of a failover as a whole.
+        let may_join = is_text_stream && !open.is_failover;
         response.map(|body| {
             Body::new(Self {
-                is_joinable: is_text_stream && body.size_hint().exact().is_none(),
+                is_joinable: may_join && body.size_hint().exact().is_none(),
                 body,
                 reader,
                 status,

@@ -9,6 +9,7 @@ use astromesh_core::model_api::answer_reader::TextAnswer;
 use astromesh_core::model_api::answer_status::AnswerStatus;
 use astromesh_core::model_api::chat_completions::deltas::{add_indexed, message_of};
 use astromesh_core::model_api::chat_completions::has_finish_reason;
+use astromesh_core::streams::event_splitter::Delimiter;
 use astromesh_core::streams::sse::Parser;
 use http_body_util::BodyExt;
 use serde_json::{Map, Value};
@@ -67,21 +68,24 @@ impl WholeAnswer {
             };
             // A complete answer is read on, because its usage or a refusal may follow.
             is_over |= status.outcome().is_failure();
-            for event in parser.take(&data).map_err(invalid)? {
-                has_events = true;
-                let data = event.data.trim();
-                is_over |= data == "[DONE]";
-                let event = match json_tree::parse(data.as_bytes()) {
-                    Ok(event) => event,
-                    Err(error) if !error.is_data() && (is_over || data.is_empty()) => continue,
-                    Err(error) => return Err(invalid(error)),
-                };
-                on_event(&event);
-                answer.add(api, event)?;
-                if answer.bytes > max_bytes {
-                    return Err(StreamError::TooLong(max_bytes));
+            // One at a time, so that an event which is no text does not hide those before it.
+            for part in Delimiter::EmptyLine.split(&data) {
+                for event in parser.take(part).map_err(invalid)? {
+                    has_events = true;
+                    let data = event.data.trim();
+                    is_over |= data == "[DONE]";
+                    let event = match json_tree::parse(data.as_bytes()) {
+                        Ok(event) => event,
+                        Err(error) if !error.is_data() && (is_over || data.is_empty()) => continue,
+                        Err(error) => return Err(invalid(error)),
+                    };
+                    on_event(&event);
+                    answer.add(api, event)?;
+                    if answer.bytes > max_bytes {
+                        return Err(StreamError::TooLong(max_bytes));
+                    }
+                    answer.check_overhead()?;
                 }
-                answer.check_overhead()?;
             }
         }
         match status.outcome() {
