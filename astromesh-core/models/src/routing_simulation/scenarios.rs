@@ -147,7 +147,12 @@ pub(super) fn scenes() -> impl Iterator<Item = (Plan, f64)> {
 /// How many runs of a scene are judged together. Where a single request can wait for minutes at an Ollama that hangs, one run is off by
 /// 1.2 s on average, and any change of the order of events decides which way.
 pub(super) fn runs(scene: &Plan) -> u64 {
-    if scene.name == "hangs, Ollama" { 30 } else { 1 }
+    match scene.name.as_str() {
+        "hangs, Ollama" => 30,
+        // Single runs cost between 5.6 and 7.9 s.
+        "long prefills" => 12,
+        _ => 1,
+    }
 }
 
 /// Random scenarios with several people. Most have a fault.
