@@ -2,7 +2,6 @@
 
 pub(crate) mod ask;
 pub(crate) mod static_peers;
-pub(crate) mod unread_rest;
 
 use crate::network::static_peers::StaticPeers;
 use crate::request::target::Job;

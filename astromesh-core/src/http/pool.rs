@@ -3,6 +3,7 @@
 //! [`HttpError`] tells whether the request was sent. If it was not, another server can safely get it.
 
 mod stale;
+mod unread_rest;
 
 use super::body::{Body, BoxError, empty, read_bounded};
 use super::connect::{self, ConnectError, HttpConnection, Reach, ServerConnector};
@@ -34,6 +35,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tower_service::Service;
+use unread_rest::FinishingBody;
 
 /// If a connection takes longer to open, an idle one serves as well. A busy server has one soon, even if a packet was lost.
 const LATE_HANDSHAKE: Duration = Duration::from_millis(100);
@@ -164,8 +166,8 @@ impl Pool {
     }
 
     /// Sends a request to the server at `url`, and returns when the headers of the response have arrived. The URI of the
-    /// request is a path, or absolute for the scheme `https`. Dropping the future or the response closes the connection, so
-    /// that the server can cancel the request.
+    /// request is a path, or absolute for the scheme `https`. Dropping the future or an unfinished response closes the
+    /// connection, so that the server can cancel the request.
     ///
     /// Only connecting has a timeout. Set another one around the call.
     ///
@@ -389,10 +391,10 @@ impl PooledConnection {
             Ok(response) => {
                 self.connection = Some(connection);
                 Ok(response.map(|()| {
-                    Body::new(ResponseBody {
+                    Body::new(FinishingBody::new(ResponseBody {
                         failure: None,
                         connection: self,
-                    })
+                    }))
                 }))
             }
             Err(error) => Err(error),
@@ -675,7 +677,7 @@ mod tests {
         let address = listener.local_addr().expect("it listens");
         let url: Url = format!("http://{address}").parse().expect("a URL");
         let pool = Pool::new(PoolSettings::new(Reach::Anywhere));
-        for response in ["", "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhe"] {
+        for response in ["", "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"] {
             let sent = async {
                 let response = pool.send(&url, Request::new(empty())).await;
                 response.expect("the server answers")

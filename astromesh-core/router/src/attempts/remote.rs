@@ -6,7 +6,6 @@ use crate::attempts::open_connection::{Attempt, PATIENCE, SESSION_PATIENCE, find
 use crate::attempts::{Attempts, RemoteChoice};
 use crate::forwarding::forward::{Forwarded, InFlight, StaleConnection, forward};
 use crate::forwarding::give_up::has_other_node;
-use crate::network::unread_rest::keep_connection;
 use crate::request::admission::{SlotRequest, is_declined};
 use crate::request::headers::{self, NodeReport};
 use crate::request::outcome::Outcome;
@@ -335,7 +334,7 @@ impl<T: Target> Attempts<'_, T> {
         self.responded(&mut record, node.name(), &response, waited);
         let name = || header_text(node.name().as_str());
         AttemptEnd::Responded(Routed {
-            response: record.end_with(keep_connection(response), self.job),
+            response: record.end_with(response, self.job),
             node: Some(node.id().clone()),
             lost: None,
             // A node that forwards requests itself names the one that ran this one.

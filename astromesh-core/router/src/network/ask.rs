@@ -2,7 +2,6 @@
 //! taken over the address rejects the call.
 
 use crate::network::Network;
-use crate::network::unread_rest::keep_connection;
 use crate::request::headers;
 use astromesh_core::api::HOPS_HEADER;
 use astromesh_core::http::response::{Response, header_text};
@@ -104,8 +103,6 @@ impl Network {
             fields.insert(headers::RECIPIENT, header_text(id.as_str()));
         }
         let response = self.connections(url).send(url, request).await;
-        response
-            .map(keep_connection)
-            .map_err(|error| error.to_string())
+        response.map_err(|error| error.to_string())
     }
 }

@@ -8,7 +8,6 @@ use astromesh_core::http::local_address::LocalAddress;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::{Body, HttpError, SplicedBytes, chain, read_bounded};
 use astromesh_core::identity::client_name::ClientName;
-use astromesh_router::keep_connection;
 use hyper::body::Bytes;
 use hyper::{Request, Response, StatusCode, Uri};
 use maia::selector::{Changes, WaitingList};
@@ -150,7 +149,7 @@ impl ProviderClient {
         match timeout(self.first_byte_timeout, response).await {
             Ok(Ok(mut response)) => {
                 response.extensions_mut().insert(local);
-                Ok(keep_connection(response))
+                Ok(response)
             }
             Ok(Err(HttpError::NotSent(cause))) => {
                 let mut reason = format!("cannot be reached: {}", cause.reason());

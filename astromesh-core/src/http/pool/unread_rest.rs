@@ -4,10 +4,8 @@
 //! at `[DONE]`, which servers send before the end of the body. A task then reads the rest. Any other response that is dropped closes its
 //! connection at once, which tells the server to stop.
 
-use astromesh_core::http::response::Response;
-use astromesh_core::http::{Body, BoxError, read_bounded};
+use crate::http::body::{BoxError, read_bounded};
 use hyper::body::{Body as _, Bytes, Frame, SizeHint};
-use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -24,46 +22,56 @@ const MAX_REST_BYTES: u64 = 16 * 1_024;
 /// Only the line breaks that end its event may follow `[DONE]`.
 const BYTES_AFTER_DONE: usize = "\r\n\r\n".len();
 
-/// Has the rest of `response` read when it is dropped, if its server has nothing left to generate. Call this where the response arrives,
-/// before its body gets a slot to hold: the task keeps all that the body has.
-pub fn keep_connection(response: Response) -> Response {
-    response.map(|body| {
-        Body::new(FinishingBody {
-            body,
-            is_at_done: false,
-        })
-    })
-}
-
-struct FinishingBody {
-    body: Body,
+/// A body whose rest is read when it is dropped, if its server has nothing left to generate.
+pub(super) struct FinishingBody<B: ServerBody> {
+    /// `None` only while it is dropped.
+    body: Option<B>,
     /// Whether `[DONE]` is the last text that it has returned. If a server splits that word, only the connection is lost.
     is_at_done: bool,
 }
 
-impl FinishingBody {
+/// A body that a task can read.
+pub(super) trait ServerBody:
+    hyper::body::Body<Data = Bytes, Error = BoxError> + Send + Unpin + 'static
+{
+}
+
+impl<B: hyper::body::Body<Data = Bytes, Error = BoxError> + Send + Unpin + 'static> ServerBody
+    for B
+{
+}
+
+impl<B: ServerBody> FinishingBody<B> {
+    pub(super) fn new(body: B) -> Self {
+        Self {
+            body: Some(body),
+            is_at_done: false,
+        }
+    }
+
     /// How many bytes may still come. `None` if the rest is not worth reading.
     fn rest_bytes(&self) -> Option<usize> {
-        match self.body.size_hint().exact() {
-            _ if self.body.is_end_stream() => None,
+        match self.size_hint().exact() {
+            _ if self.is_end_stream() => None,
             Some(bytes) => (bytes <= MAX_REST_BYTES).then_some(bytes as usize),
             None => self.is_at_done.then_some(BYTES_AFTER_DONE),
         }
     }
 }
 
-impl Drop for FinishingBody {
+impl<B: ServerBody> Drop for FinishingBody<B> {
     fn drop(&mut self) {
         if let Some(bytes) = self.rest_bytes()
             && let Ok(runtime) = Handle::try_current()
+            && let Some(body) = self.body.take()
         {
-            let rest = read_bounded(take(&mut self.body), bytes);
+            let rest = read_bounded(body, bytes);
             runtime.spawn(async { drop(timeout(REST_TIMEOUT, rest).await) });
         }
     }
 }
 
-impl hyper::body::Body for FinishingBody {
+impl<B: ServerBody> hyper::body::Body for FinishingBody<B> {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -71,7 +79,10 @@ impl hyper::body::Body for FinishingBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let Some(body) = &mut self.body else {
+            return Poll::Ready(None);
+        };
+        let frame = ready!(Pin::new(body).poll_frame(context));
         let data = frame.as_ref().and_then(|it| it.as_ref().ok()?.data_ref());
         match data.map(|data| data.trim_ascii_end()) {
             Some([]) => {}
@@ -82,11 +93,11 @@ impl hyper::body::Body for FinishingBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.as_ref().is_none_or(B::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.body.as_ref().map(B::size_hint).unwrap_or_default()
     }
 }
 
@@ -105,7 +116,7 @@ mod tests {
             let part = ready!(sent.poll_recv(context));
             Poll::Ready(part.map(|part| Ok::<_, BoxError>(Frame::data(Bytes::from(part)))))
         });
-        let mut response = keep_connection(Response::new(Body::new(StreamBody::new(frames))));
+        let mut response = FinishingBody::new(StreamBody::new(frames));
         for part in parts {
             server.send(part).expect("it is open");
             let frame = response.frame().await.expect("a frame").expect("no error");
