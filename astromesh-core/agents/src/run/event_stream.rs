@@ -129,3 +129,18 @@ where
     })
     .boxed()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_first_event_comes_alone_and_the_others_together() {
+        let bursts = drive_bursts(|sender| async move {
+            for event in 0..4 {
+                sender.send(event).expect("the stream is read");
+            }
+        });
+        assert_eq!(bursts.collect::<Vec<_>>().await, [vec![0], vec![1, 2, 3]]);
+    }
+}

@@ -68,7 +68,7 @@ impl WholeAnswer {
             };
             // A complete answer is read on, because its usage or a refusal may follow.
             is_over |= status.outcome().is_failure();
-            // One at a time, so that an event which is no text does not hide those before it.
+            // One at a time, so that an event with invalid UTF-8 does not hide those before it.
             for part in Delimiter::EmptyLine.split(&data) {
                 for event in parser.take(part).map_err(invalid)? {
                     has_events = true;
@@ -287,6 +287,21 @@ mod tests {
         let answer = read(ModelApi::Completions, &events, "data: [DONE]\n\n").await;
         let choice = json!({"index": 0, "text": "ab", "logprobs": {"tokens": ["a", "b"]}});
         assert_eq!(answer.expect("it is complete")["choices"], json!([choice]));
+    }
+
+    #[tokio::test]
+    async fn events_that_arrive_together_with_invalid_text_are_seen() {
+        let event = chunk(0, json!({"content": "a"}), None);
+        let body = [format!("data: {event}\n\n").as_bytes(), b"data: \xff\n\n"].concat();
+        let response = hyper::Response::builder()
+            .header("content-type", "text/event-stream")
+            .body(full(body))
+            .expect("it is valid");
+        let mut seen = Vec::new();
+        let on_event = |event: &Value| seen.push(event.clone());
+        let answer = WholeAnswer::read(ModelApi::ChatCompletions, response, 1_000, on_event).await;
+        assert!(matches!(answer, Err(StreamError::Unreadable(_))));
+        assert_eq!(seen, [event]);
     }
 
     #[tokio::test]
