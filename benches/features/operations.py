@@ -16,7 +16,7 @@ from model_apis import CHAT, conversation, short_chat
 
 def revocations(setup: Setup) -> Iterator[Case]:
     count, numbers = setup.pick(10, 9000), itertools.count()
-    # So many commands would take minutes, so the nodes start with the file that the commands would leave.
+    # Thousands of commands would take minutes, so the nodes start with the file that the commands would leave.
     revoked = {f"old-{number}": {"at_ms": int(time.time() * 1000), "revoked": True} for number in range(count)}
     for node in ("node-0", "node-1", "node-2"):
         folder = Path(node, ".astromesh", f"node-{node}")

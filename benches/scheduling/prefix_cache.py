@@ -14,7 +14,7 @@ class Change:
 
     prompt: bytes
     blocks: list[bytes]
-    # So many of the first blocks were cached already.
+    # How many of the first blocks were cached already.
     hits: int
     evicted: list[bytes]
 

@@ -35,7 +35,7 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(30);
 /// How long a circuit is open that only the stall detector closes.
 const UNTIL_CLOSED: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// After so many refusals in a row, a second server gets the request too.
+/// After this number of refusals in a row, a second server gets the request too.
 const SUSPECT_REFUSALS: u32 = 5;
 
 /// What a node knows of the health of one server. Only [`Self::observe`] changes it.

@@ -24,7 +24,7 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 /// Shorter pauses in an answer are not watched. Watching the pause after each token would cost more than forwarding the token.
 const SHORT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Events that have arrived together are joined until they have so many bytes.
+/// Events that have arrived together are joined up to this size.
 const JOINED_BYTES: usize = 16 * 1_024;
 
 /// What a body returns.

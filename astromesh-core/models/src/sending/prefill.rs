@@ -237,7 +237,7 @@ fn median(samples: &[&Sample]) -> Option<Speed> {
 }
 
 impl Prefill {
-    /// The server may have to read so many `bytes` more. They do not count for its speed, which would seem too high if they are cached.
+    /// Adds `bytes` that the server may have to read too. They do not count for its speed, which would seem too high if they are cached.
     pub(crate) fn add_to_backlog(&self, bytes: usize) {
         let mut state = self.prefills.0.lock();
         if let Some(unread) = state.unread.get_mut(&self.id) {

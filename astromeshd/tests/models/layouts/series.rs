@@ -20,7 +20,7 @@ const PAIRS: u32 = 30;
 /// The time between two pairs. A circuit stays open for longer.
 const INTERVAL: Duration = Duration::from_millis(600);
 
-/// A bad request comes before one in so many pairs.
+/// The number of pairs for each bad request.
 const BAD_ONE_IN: usize = 4;
 
 /// An answer that takes longer has waited for a server that does not answer.

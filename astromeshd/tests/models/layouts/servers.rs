@@ -15,7 +15,7 @@ use tokio_rustls::TlsAcceptor;
 /// The length of a whole answer.
 pub(super) const WORDS: usize = 32;
 
-/// A fault comes after so many words of a stream. A node then knows that the engine has worked, but does not count the text as advanced.
+/// The number of words of a stream before its fault. A node then knows that the engine has worked, but does not count the text as advanced.
 const WORDS_BEFORE_FAULT: usize = 10;
 
 /// It keeps these words in separate reads.

@@ -8,7 +8,7 @@ use lz4_flex::block::{compress, decompress};
 use std::collections::VecDeque;
 use std::mem::take;
 
-/// Events are packed when there are so many bytes. Short answers never are.
+/// Events are compressed in blocks of this size. Short answers never are.
 const BLOCK_BYTES: usize = 64 * 1_024;
 
 /// The memory for packed events. Each of thousands of streams may take it, and events with `logprobs` hardly compress.

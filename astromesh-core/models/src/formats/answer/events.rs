@@ -128,7 +128,7 @@ impl Framing {
                 .filter_map(|line| json_tree::parse(line).ok())
                 .collect();
         }
-        // An event that is no UTF-8 must not hide those that have arrived with it.
+        // An event with invalid UTF-8 must not hide those that have arrived with it.
         let parse = |event| Parser::default().take(event).unwrap_or_default();
         let events = self.delimiter.split(events).flat_map(parse);
         events

@@ -5,7 +5,7 @@ use astromesh_core::model_api::ModelApi;
 use memchr::memmem;
 use serde_json::{Value, json};
 
-/// If a server breaks off within so many tokens after it has taken over, the request may be the reason.
+/// If a server breaks off within this number of tokens after it has taken over, the request may be the reason.
 pub(crate) const MIN_PROGRESS: usize = 20;
 
 /// The fields of Ollama and of Completions that give the prompt a form of its own.

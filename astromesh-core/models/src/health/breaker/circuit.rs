@@ -86,7 +86,7 @@ pub(super) struct Circuit {
     pub(super) backoff: Option<Backoff>,
     /// Whether the server seems to have crashed, and has not been seen to restart.
     pub(super) has_crashed: bool,
-    /// What people are told.
+    /// The reason, for logs and the status.
     pub(super) reason: String,
 }
 

@@ -20,7 +20,7 @@ pub(crate) enum Event<'a> {
     Failed {
         wanted: &'a Wanted,
         fault: Fault,
-        /// What people are told, after the name of the provider. Empty if the server has done nothing wrong.
+        /// The message for operators, after the name of the provider. Empty if the server has done nothing wrong.
         reason: &'a str,
         /// Set if either the request or a broken server may be the reason.
         suspicion: Option<Suspicion>,
