@@ -130,8 +130,8 @@ async fn requests_open_no_connections_once_the_nodes_are_warm() {
             opened.push((path, scene.opened_once_warm(streams).await));
         }
     }
-    // A lost connection costs at least one for each request. A few are opened when more calls overlap than before.
-    let is_few = |(_, count): &(&str, usize)| *count <= REQUESTS * 2 / 3;
+    // A few connections are opened when more calls overlap than before.
+    let is_few = |(_, count): &(&str, usize)| *count <= REQUESTS / 3;
     assert!(opened.iter().all(is_few), "{opened:?}");
 }
 
