@@ -260,9 +260,12 @@ impl Scenario for Series {
                     runs: 1..=59,
                     ..UNHARMED
                 },
+                // A node that happens to get most of these requests has slow answers from its fallback. The library may eject it for that,
+                // for half a minute at most. The servers of one node are not compared by their latency.
                 Slow(_) if self.has_fallback => Counts {
-                    runs: 10..=50,
+                    runs: 5..=55,
                     probes: 0..=10,
+                    recovery: 0..=35,
                     ..UNHARMED
                 },
                 _ => Counts {
