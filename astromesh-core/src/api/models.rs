@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
+/// What the name of an agent begins with, where it is listed or called as a model.
+pub const AGENT_PREFIX: &str = "agent/";
+
 /// `GET /v1/models`, in a format that the clients of both OpenAI and Anthropic accept.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -10,8 +10,8 @@ use argh::{ArgsInfo, FromArgs};
 use astromesh_client::client::DaemonClient;
 use astromesh_client::error::ClientError;
 use astromesh_core::api::{
-    MeshHealth, Model, ModelList, ModelServer, NodeServers, ReplicaHealth, ReplicaState,
-    ServerList, ServerOfModel, ServiceKind, single_copies, size,
+    AGENT_PREFIX, MeshHealth, Model, ModelList, ModelServer, NodeServers, ReplicaHealth,
+    ReplicaState, ServerList, ServerOfModel, ServiceKind, single_copies, size,
 };
 use astromesh_core::report::mesh_summary;
 use astromesh_core::text::{excerpt, one_line};
@@ -82,7 +82,8 @@ async fn without_servers(
 
 fn table_without_servers(list: &ModelList) -> String {
     // `agents list` shows the agents.
-    let is_agent = |model: &Model| model.id.starts_with("agent/") && model.owned_by == "astromesh";
+    let is_agent =
+        |model: &Model| model.id.starts_with(AGENT_PREFIX) && model.owned_by == "astromesh";
     let models = list.data.iter().filter(|model| !is_agent(model));
     let rows = models.map(|model| {
         let mut description = Description::default();

@@ -409,6 +409,31 @@ async fn a_llama_cpp_takes_any_name_beside_its_replica_and_none_beside_a_server_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_llama_cpp_takes_any_name_unless_its_static_peer_has_a_real_model() {
+    with_trusted_tls(async |tls| {
+        let servers = Servers::start(tls).await;
+        for (local, expected) in [(Local::Absent, 200), (Local::Runs, 404)] {
+            let providers = Vec::from_iter(servers.local(local));
+            let peer = TestNode::new("peer").providers(&providers).start().await;
+            let node = TestNode::new("service-node")
+                .providers(&[servers.service(Kind::LlamaCpp, List::Good)])
+                .peer(peer.name(), peer.url())
+                .start()
+                .await;
+            for _ in 0..2 {
+                get(&node, "/v1/models").await;
+                ask(&node, TYPO, false).await;
+                sleep(SETTLING).await;
+            }
+            let answer = ask(&node, TYPO, false).await;
+            assert_eq!(answer.status, expected, "{local:?}: {}", text(&answer));
+            join_all([node, peer].map(Daemon::kill)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unlisted_name_gets_503_while_the_member_that_takes_it_is_dead() {
     with_trusted_tls(async |tls| {
         let servers = Servers::start(tls).await;

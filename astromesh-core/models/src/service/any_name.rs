@@ -7,7 +7,7 @@
 use crate::formats::names;
 use crate::formats::names::ECHO;
 use crate::{Models, Providers};
-use astromesh_core::api::{ModelServer, NodeServers, StoppedServer};
+use astromesh_core::api::{AGENT_PREFIX, ModelServer, NodeServers, StoppedServer};
 use astromesh_core::text::words::shell_word;
 use astromesh_router::OtherNodes;
 use maia::NodeId;
@@ -101,7 +101,10 @@ fn has_other_model<'a>(
     servers: impl Iterator<Item = &'a ModelServer>,
     stopped: impl IntoIterator<Item = &'a StoppedServer>,
 ) -> bool {
-    let is_other = |name: &String| names::find_same(&llama.models, name).is_none();
+    // The list of a static peer has all its names in one, also those of its agents and of the built-in model.
+    let is_model = |name: &str| name != ECHO && !name.starts_with(AGENT_PREFIX);
+    let is_other =
+        |name: &String| is_model(name) && names::find_same(&llama.models, name).is_none();
     let has_other = |server: &ModelServer| {
         let listed = server.models.iter().map(|model| &model.id);
         // Until a server has answered, it may be a replica that loads. What is stored of a former member has no URL, and only names.

@@ -2,7 +2,7 @@
 
 use crate::api::call::{Call, HandlerResult};
 use crate::app::App;
-use astromesh_core::api::{ModelList, Refusal};
+use astromesh_core::api::{AGENT_PREFIX, ModelList, Refusal};
 use astromesh_core::http::Body;
 use astromesh_core::http::keep_alive::kept_alive;
 use astromesh_core::http::response::Response;
@@ -14,9 +14,6 @@ use astromesh_telemetry::requests::Recorder;
 use hyper::{Request, StatusCode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// What the names of agents begin with.
-const PREFIX: &str = "agent/";
 
 /// Handles a call of a model API, or a request for the list of models.
 pub(crate) async fn infer(call: Call<'_>) -> HandlerResult {
@@ -76,7 +73,7 @@ pub(crate) async fn serve(app: &Arc<App>, sender: Sender, request: Request<Body>
 
 async fn list(app: &App, wanted: &ListRequest) -> Response {
     if let Some(name) = wanted.model().filter(|_| wanted.is_for_people()) {
-        match name.strip_prefix(PREFIX) {
+        match name.strip_prefix(AGENT_PREFIX) {
             Some(agent) => app.agents.search(agent).await,
             None => app.models.search_by_name(&wanted.sender, &name).await,
         }
@@ -135,7 +132,7 @@ async fn chat_with_agent(app: &App, agent: String, call: Box<ModelCall>) -> Hand
 
 /// The agent that a client means by the name of a model.
 fn agent_of(app: &App, call: &ModelCall) -> Option<String> {
-    let name = call.request.model.strip_prefix(PREFIX)?;
+    let name = call.request.model.strip_prefix(AGENT_PREFIX)?;
     // In a chat, the error for an unknown agent suggests a similar name.
     let is_agent = call.request.api == ModelApi::ChatCompletions
         || call.sender.may_run_agents && app.agents.names().contains(name);
@@ -146,9 +143,12 @@ fn agent_of(app: &App, call: &ModelCall) -> Option<String> {
 
 fn add_agents(app: &App, list: &mut ModelList) {
     let ids = list.data.iter().map(|model| &model.id);
-    let taken: BTreeSet<String> = ids.filter(|id| id.starts_with(PREFIX)).cloned().collect();
+    let taken: BTreeSet<String> = ids
+        .filter(|id| id.starts_with(AGENT_PREFIX))
+        .cloned()
+        .collect();
     for name in app.agents.names() {
-        let id = format!("{PREFIX}{name}");
+        let id = format!("{AGENT_PREFIX}{name}");
         if !taken.contains(&id) {
             let title = format!("{name} (agent)");
             list.data.push(astromesh_models::model(
