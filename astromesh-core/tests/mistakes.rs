@@ -116,7 +116,11 @@ fn an_error_in_the_file_has_its_line_and_key() {
         ),
         (
             mesh("    seeds: [\"srv://_maia._tcp.a:8000\"]\n"),
-            "6: spec.mesh.seeds.0: expected a service without port and path",
+            "6: spec.mesh.seeds.0: expected _service._protocol.domain without port and path",
+        ),
+        (
+            mesh("    seeds: [\"srv://maia.service.consul\"]\n"),
+            "6: spec.mesh.seeds.0: expected _service._protocol.domain",
         ),
         (
             mesh("    name_servers: [dns]\n"),

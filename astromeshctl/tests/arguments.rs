@@ -85,7 +85,7 @@ fn a_wrong_command_line_exits_with_2_and_names_the_mistake() {
         ),
         (
             "key client",
-            "not provided: name; required options not provided: --can;",
+            "not provided: name; required options not provided: --can, which is the scopes, separated by commas: `run`",
         ),
         ("mesh status --url :1", "--url: expected a host name"),
         ("run", "not provided: agent;"),

@@ -25,7 +25,7 @@
 //! ```
 
 use crate::text::suggest::nearest;
-use argh::{ArgsInfo, CommandInfoWithArgs, FlagInfo, FlagInfoKind, FromArgs};
+use argh::{ArgsInfo, CommandInfoWithArgs, FlagInfo, FlagInfoKind, FromArgs, Optionality};
 use std::ffi::OsString;
 
 /// How argh's message about an unknown word begins.
@@ -82,7 +82,7 @@ pub fn parse<T: FromArgs + ArgsInfo>(
                 Some(argument) => unexpected(&info, argument, |name| {
                     accepts_instead::<T>(&info, &typed, argument, name)
                 }),
-                None => wrong_value(&message).unwrap_or(message),
+                None => wrong_value(&message).unwrap_or_else(|| explain_missing(&info, message)),
             }))
         }
     }
@@ -158,6 +158,23 @@ fn wrong_value(message: &str) -> Option<String> {
         true => format!("{name}: {reason}"),
         false => format!("{name}: {reason}, found {value:?}"),
     })
+}
+
+/// Adds the help of a required option to argh's message, which only names the option.
+fn explain_missing(info: &CommandInfoWithArgs, message: String) -> String {
+    let missing = message.split_once("options not provided: ");
+    match missing.and_then(|(_, name)| required_option(info, name)) {
+        Some(option) => format!("{message}, which is {}", option.description),
+        None => message,
+    }
+}
+
+/// The required option with this name, of the command or of one below it.
+fn required_option<'a>(info: &'a CommandInfoWithArgs, name: &str) -> Option<&'a FlagInfo<'a>> {
+    let mut flags = info.flags.iter();
+    let own = flags.find(|flag| flag.long == name && flag.optionality == Optionality::Required);
+    let mut commands = info.commands.iter();
+    own.or_else(|| commands.find_map(|below| required_option(&below.command, name)))
 }
 
 /// Whether the command takes `name` at the place where the `typed` line has the word `wrong`.

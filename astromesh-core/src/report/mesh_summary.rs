@@ -464,7 +464,7 @@ fn same_names(mesh: &MeshStatus) -> impl Iterator<Item = Problem> {
     let several = counts.into_iter().filter(|(_, count)| *count > 1);
     several.map(|(name, count): (&String, u32)| {
         warning(format!(
-            "{count} nodes are called {name}: set ASTROMESH_NODE_NAME on each"
+            "{count} nodes are called {name}: set ASTROMESH_NODE_NAME on each, or ASTROMESH_MESH_NAME if two meshes have merged"
         ))
     })
 }

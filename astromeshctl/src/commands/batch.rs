@@ -185,7 +185,7 @@ async fn show_all(daemon: &DaemonClient, json: bool) -> CommandResult {
     }
     let page = body.parse()?;
     if page.data.is_empty() {
-        return Ok(CommandOutput::done("No batches"));
+        return Ok(CommandOutput::done("This client has no batches"));
     }
     let row = |batch: &Batch| {
         let counts = batch.request_counts;

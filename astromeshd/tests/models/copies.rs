@@ -413,7 +413,7 @@ async fn two_machines_get_a_model_by_one_command_and_the_second_one_from_the_fir
     assert!(
         refusal(&refused)
             .0
-            .starts_with("3 machines are to have fox, and 2 can")
+            .starts_with("3 copies of fox need as many Ollama machines, and 2 can hold one")
     );
     assert_eq!(
         [desk.ollama.models().len(), tower.ollama.models().len()],

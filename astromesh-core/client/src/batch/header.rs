@@ -3,7 +3,7 @@
 //! The prompt names columns, so the header is a row with these names. The separator must split that row into them. Titles may stand above
 //! the header, and a title may be the name of a column.
 
-use crate::batch::rows::{Row, Rows};
+use crate::batch::rows::{Row, Rows, TOO_MANY_CELLS};
 use crate::batch::template::{Template, is_word};
 use astromesh_core::text::excerpt;
 use astromesh_core::text::suggest::did_you_mean;
@@ -176,6 +176,11 @@ fn missing(template: &Template, samples: &[Sample<'_>]) -> String {
         .and_then(|mut all| all.pop())
     {
         return error;
+    }
+    // With any other separator, a header that is too wide looks like a single cell.
+    let mut errors = samples.iter().filter_map(|sample| sample.error.as_ref());
+    if let Some(error) = errors.find(|error| error.contains(TOO_MANY_CELLS)) {
+        return error.clone();
     }
     // Of several, the first one is the header.
     let rows = samples.iter().flat_map(|sample| &sample.rows).rev();

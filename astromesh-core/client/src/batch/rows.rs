@@ -8,6 +8,9 @@ use std::borrow::Cow;
 /// The most cells of a row, as in Excel.
 const MAX_COLUMNS: usize = 16_384;
 
+/// What the error about a longer row says.
+pub(super) const TOO_MANY_CELLS: &str = "has too many cells";
+
 /// A row that is not an empty line.
 #[derive(Debug)]
 pub(super) struct Row<'a> {
@@ -47,7 +50,9 @@ impl<'a> Rows<'a> {
         loop {
             cells.push(self.read_cell()?);
             if cells.len() > MAX_COLUMNS {
-                return Err(format!("line {line} has more than {MAX_COLUMNS} cells"));
+                return Err(format!(
+                    "line {line} {TOO_MANY_CELLS}: the limit is {MAX_COLUMNS}"
+                ));
             }
             match self.separator.and_then(|it| self.rest.strip_prefix(it)) {
                 Some(rest) => self.rest = rest,

@@ -418,4 +418,21 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         }
     }
+
+    #[test]
+    fn a_row_with_too_many_cells_names_the_limit() {
+        for separator in [",", ";", "\t", "|"] {
+            let wide = format!("n{}", format!("{separator}x").repeat(16_384));
+            for (file, line) in [
+                (format!("{wide}\na"), 1),
+                (format!("n{separator}m\n{wide}"), 2),
+            ] {
+                let error = answer(file.as_bytes(), None, "{n}").expect_err("too wide");
+                assert_eq!(
+                    error,
+                    format!("line {line} has too many cells: the limit is 16384")
+                );
+            }
+        }
+    }
 }

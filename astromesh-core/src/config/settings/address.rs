@@ -50,8 +50,7 @@ impl Seed {
         };
         let name = ServiceName::parse(service.strip_suffix('/').unwrap_or(service));
         name.map(Self::Service).ok_or_else(|| {
-            let reason =
-                "expected a service without port and path, such as srv://_maia._tcp.mesh.example";
+            let reason = "expected _service._protocol.domain without port and path, such as srv://_maia._tcp.mesh.example";
             Invalid::new("seed", reason)
         })
     }

@@ -29,7 +29,7 @@ pub(super) fn problem<'a>(nodes: impl Iterator<Item = &'a NodeServers> + Clone) 
         errors => format!("{} requests of clients", grouped(errors)),
     };
     let name = &node.node;
-    let text = format!("{failed} failed in 10 min{when}; the last one at {name}: {error}");
+    let text = format!("{failed} failed in 10 min{when}; the last one was sent to {name}: {error}");
     let problem = Problem::new(severity, text).of(Topic::Requests);
     Some(problem.about_node(&node.node_id))
 }

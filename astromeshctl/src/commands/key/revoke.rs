@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The commands work without their warnings, so they do not wait long for these.
 const TIMEOUT_FOR_WARNING: Duration = Duration::from_secs(1);
 
-const AFTER_RESTART: &str = "After a restart of all nodes, this holds only if one of them has kept its folder. The Helm chart has no volume by default: there, also name the client in spec.api.revoked";
+const AFTER_RESTART: &str = "After a restart of all nodes, this holds only if one of them has kept its folder. If none does, also name the client in spec.api.revoked";
 
 /// Makes all nodes reject the tokens of a client.
 #[derive(Debug, ArgsInfo, FromArgs)]

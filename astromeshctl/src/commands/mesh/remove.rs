@@ -96,7 +96,7 @@ fn is_confirmed(plan: &Removal) -> bool {
 fn names(removal: &Removal, is_wanted: impl Fn(&RemainingMachine) -> bool) -> String {
     let machines = removal.machines.iter().filter(|it| is_wanted(it));
     let names = machines.map(|machine| match machine.known_seconds {
-        0..NEW_SECONDS => format!("{} (new)", machine.name),
+        0..NEW_SECONDS => format!("{} (first seen in the last day)", machine.name),
         _ => machine.name.clone(),
     });
     list(&names.collect::<Vec<_>>(), ", ")

@@ -61,15 +61,14 @@ impl<'a> MeshMap<'a> {
     }
 }
 
-/// The place of a node in [`TIER_NAMES`]. A node with all services is placed by the agents and models that it hosts.
+/// The place of a node in [`TIER_NAMES`]. A node with all services counts as a model server if it has a model.
 fn tier_of(node: &Node, list: Option<&NodeServers>) -> usize {
-    let has_agents = |list: &NodeServers| list.agents.iter().any(|agent| agent.name != ECHO);
     let has_models = |list: &NodeServers| list.models.iter().any(|server| server.name != ECHO);
     match (node.role.as_str(), list) {
         ("gateway", _) => 0,
         ("worker", _) => 1,
         ("inference", _) => 2,
-        (_, Some(list)) if has_models(list) && !has_agents(list) => 2,
+        (_, Some(list)) if has_models(list) => 2,
         (_, Some(list)) if list.only_forwards() => 0,
         _ => 1,
     }
