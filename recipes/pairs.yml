@@ -2,7 +2,7 @@
 #
 #   docker compose -f recipes/mesh-3node.yml -f recipes/pairs.yml up -d gateway-2 inference-2
 #
-# Name this file in every later `up` and `down`. docs/operations/containers.md has the steps of an update.
+# Name this file in every later `up` and `down`. docs/guides/containers.md has the steps of an update.
 
 services:
   gateway:

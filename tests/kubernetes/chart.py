@@ -51,8 +51,7 @@ def render(*values, release="maia"):
 
 
 def values_of_manual():
-    pages = ["guides/kubernetes.md", "operations/kubernetes.md"]
-    manual = "".join((ROOT / "docs" / page).read_text() for page in pages)
+    manual = (ROOT / "docs/guides/kubernetes.md").read_text()
     blocks = re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL)
     return [values for values in map(yaml.safe_load, blocks) if "kind" not in values]
 

@@ -15,7 +15,6 @@ set_scene() {
         README.md | guides/install.md | MAIA_GUIDE.md | operations/keys.md) ;;
         reference/configuration.md) machine_that_invites ;;
         guides/containers.md) compose_recipe ;;
-        guides/kubernetes.md) pods ;;
         guides/examples.md) local_cluster ;;
         guides/home.md) machine_at_home ;;
         guides/chat-services.md) node_with_a_channel ;;
@@ -247,18 +246,4 @@ compose_recipe() {
 # Stands in for `docker exec astromesh-gateway COMMAND...`.
 docker() {
     "${@:3}"
-}
-
-# The nodes of recipes/kubernetes/maia.yaml, without pods.
-pods() {
-    local number
-    for number in 0 1 2; do
-        node "maia-$number" full "127.0.0.1:800$number" ASTROMESH_MESH_NAME=maia
-    done
-    wait_for_nodes 3
-}
-
-# Stands in for `kubectl --namespace maia exec statefulset/maia -- COMMAND...`.
-kubectl() {
-    "${@:6}"
 }

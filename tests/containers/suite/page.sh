@@ -11,7 +11,7 @@ page_part() {
     gateway=$project-gateway
     # shellcheck disable=SC2034 # blocks.sh reads it
     pages=("$recipes"/../docs/guides/{containers,several-machines}.md
-        "$recipes"/../docs/operations/{keys,containers,troubleshooting}.md)
+        "$recipes"/../docs/operations/{keys,troubleshooting}.md)
     page_folder=$(mktemp -d)
     used_blocks=$page_folder/used
     touch "$used_blocks"
