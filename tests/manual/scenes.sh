@@ -21,7 +21,6 @@ set_scene() {
         guides/models.md | guides/batches.md | guides/clients.md | guides/agent-with-tools.md) model_mesh ;;
         guides/sessions.md) model_mesh_with_an_agent ;;
         guides/agent-server.md) tutorial_mesh_with_an_agent ;;
-        guides/several-machines.md) three_machines_and_static_peers ;;
         guides/vllm.md) two_vllm_machines ;;
         operations/load-balancers.md) nodes_behind_nginx ;;
         operations/tokens.md) tutorial_mesh_with_a_key ;;
@@ -171,27 +170,6 @@ machine_that_invites() {
     wait_for_nodes 1
 }
 
-three_machines_and_static_peers() {
-    pages=("$root/docs/guides/several-machines.md")
-    # The page saves another runtime.yaml, for the gateway of the static peers.
-    mkdir mesh
-    block yaml 'name: prod' >mesh/runtime.yaml
-    add_addresses 10.0.0.{1,2,3}
-    local number
-    for number in 1 2 3; do
-        ASTROMESH_NODE_NAME=host-$number astromeshd --config mesh --host "10.0.0.$number" &>"$number.log" &
-    done
-    static_peers
-    # The reader types the commands for the mesh on its first machine, and the others on that gateway.
-    # shellcheck disable=SC2329 # the commands of the page call it
-    astromeshctl() {
-        local host=127.0.0.1
-        [[ $1 != mesh ]] || host=10.0.0.1
-        ASTROMESH_URL=http://$host:8000 command astromeshctl "$@"
-    }
-    wait_for_nodes 3
-}
-
 # The machines share their loopback, so one stand-in for vLLM serves both nodes.
 two_vllm_machines() {
     pages=("$root/docs/guides/vllm.md")
@@ -221,17 +199,6 @@ nodes_behind_nginx() {
     # The namespace has no other user for the workers of nginx.
     printf 'user root; pid %s/nginx.pid; events {} http { %s\n}\n' "$PWD" "$(block nginx upstream)" >nginx.conf
     nginx -c "$PWD/nginx.conf" -g 'master_process off;'
-}
-
-static_peers() {
-    add_addresses 10.0.1.{1,2}
-    printf '127.0.0.1 localhost\n10.0.1.1 worker-1\n10.0.1.2 worker-2\n' >hosts
-    mount --bind hosts /etc/hosts
-    local name
-    for name in worker-1:10.0.1.1 worker-2:10.0.1.2; do
-        ASTROMESH_NODE_NAME=${name%:*} ASTROMESH_ROLE=full astromeshd --host "${name#*:}" &>"$name.log" &
-        eventually curl -sf "http://${name#*:}:8000/readyz"
-    done
 }
 
 # The nodes of recipes/mesh-3node.yml, without containers. `.ci/run containers` runs the same commands with Docker.

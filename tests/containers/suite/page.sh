@@ -10,8 +10,7 @@ page_part() {
     open mesh-3node
     gateway=$project-gateway
     # shellcheck disable=SC2034 # blocks.sh reads it
-    pages=("$recipes"/../docs/guides/{containers,several-machines}.md
-        "$recipes"/../docs/operations/{keys,troubleshooting}.md)
+    pages=("$recipes"/../docs/guides/{containers,vllm}.md "$recipes"/../docs/operations/{keys,troubleshooting}.md)
     page_folder=$(mktemp -d)
     used_blocks=$page_folder/used
     touch "$used_blocks"
