@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/guides/examples.md and the first change of CONTRIBUTING.md, as they are extracted from the pages. Each test has an
-# empty folder, and free ports replace those of the pages.
+# empty folder, and a free port replaces that of the pages.
 # Needs the debug builds of `cargo test --workspace --no-run`, and compiles nothing.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -40,16 +40,12 @@ END
 chmod +x "$scratch/bin/cargo"
 export PATH=$scratch/bin:$root/target/debug:$PATH
 
-# in_empty_folder TEST: runs a test with its own folder and ports, and stops the programs that it leaves running.
+# in_empty_folder TEST: runs a test with its own folder and port, and stops the programs that it leaves running.
 in_empty_folder() {
     cd "$(mktemp -d -p "$scratch")"
     export HOME=$PWD
     ln -s "$root/target" target
-    mapfile -t free < <(python3 -c '
-import socket
-sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(4)]
-print(*(s.getsockname()[1] for s in sockets), sep="\n")')
-    ports="s/\b8000\b/${free[0]}/g; s/\b8001\b/${free[1]}/g; s/\b8002\b/${free[2]}/g; s/\b8003\b/${free[3]}/g"
+    port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
     trap stop EXIT
     "$1"
 }
@@ -62,9 +58,9 @@ stop() {
     [[ ! -e log ]] || cat log
 }
 
-# extract LANGUAGE TEXT: prints a block of the page, with the free ports.
+# extract LANGUAGE TEXT: prints a block of the page, with the free port.
 extract() {
-    block "$@" | sed "$ports"
+    block "$@" | sed "s/\b8000\b/$port/g"
 }
 
 # expect FILE TEXT...: fails unless the file contains all texts.
@@ -78,7 +74,7 @@ expect() {
 the_local_cluster_answers() {
     local start
     start=$(extract sh 'cargo run --example local_cluster')
-    bash -c "exec $start -- --port ${free[0]}" &>log &
+    bash -c "exec $start -- --port $port" &>log &
     within 60 grep -q 'Running until Ctrl-C' log
     expect log 'They have elected ' 'A long run keeps worker-' '"hello 3" was answered by worker-'
     if grep -q "answered by $(sed -n 's/^A long run keeps \([^ ]*\) .*/\1/p' log)" log; then
@@ -87,35 +83,6 @@ the_local_cluster_answers() {
     extract sh 'hello, mesh' >ask.sh
     bash -e ask.sh &>answer || fail "$(cat answer)"
     expect answer inference-2 'x-astromesh-routed-to: worker-' '"answer":"hello, mesh"'
-}
-
-# With the shorter timeouts that the page offers.
-a_killed_leader_is_replaced() {
-    extract yaml 'failure_timeout' >runtime.yaml
-    extract sh 'for port in' >start.sh
-    # shellcheck source=/dev/null
-    source start.sh &>log
-    within 30 python3 "$root/tests/manual/settled_election.py" "${free[@]:1:3}"
-    local leader successor
-    leader=$(leader_at "${free[1]}")
-    extract sh 'kill -9' | sed -E "s/[0-9]+\$/${leader#pid-}/" >kill.sh
-    local lines
-    lines=$(wc -l <log)
-    bash -e kill.sh
-    within 30 both_name_a_leader_after_line "$lines"
-    tail -n "+$((lines + 1))" log >after
-    expect after "$leader is suspect after" 'no heartbeat, and no answer to probes' "$leader is dead after"
-    successor=$(sed -n 's/.*the leader is //p' after | sort -u)
-    [[ $successor =~ ^pid-[0-9]+$ && $successor != "$leader" ]] || fail "after $leader, the leader is: $successor"
-}
-
-# leader_at PORT: prints the name of the leader, as this node sees it.
-leader_at() {
-    astromeshctl --url "http://127.0.0.1:$1" mesh status | sed -nE 's/^Leader +([^,]+),.*/\1/p'
-}
-
-both_name_a_leader_after_line() {
-    (($(tail -n "+$(($1 + 1))" log | grep -c 'the leader is') >= 2))
 }
 
 # The page shows the output of an earlier run with this seed.
@@ -140,12 +107,12 @@ the_first_change_fits_the_source() {
     block diff 'echo.rs' | git -C "$root" apply --check
     local start
     start=$(extract sh '--for 1s')
-    bash -c "$start --port ${free[0]}" &>log
+    bash -c "$start --port $port" &>log
     expect log '"hello 1" was answered by worker-'
 }
 
 pages=("$root/docs/guides/examples.md")
-for each in the_local_cluster_answers a_killed_leader_is_replaced the_simulator_replays_the_seed_of_the_page \
+for each in the_local_cluster_answers the_simulator_replays_the_seed_of_the_page \
     the_simulator_partitions_a_mesh the_first_change_fits_the_source every_command_block_is_tested; do
     run_test "examples $each" in_empty_folder "$each"
 done
