@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The nodes and servers for the examples of docs/concepts. Sourced by scenes.sh.
+# The nodes and servers for the examples of docs/concepts and docs/ASTROMESH_MAIA.md. Sourced by scenes.sh.
 
 declare -g root # from tests/manual/run
 
@@ -11,7 +11,6 @@ set_concept_scene() {
         mid-stream-failover.md) two_ollama_machines --fault break ;;
         cache-aware-routing.md) two_machines_with_caches ;;
         shutdown.md) one_ollama_machine ;;
-        leader.md) three_voters ;;
         *) tutorial_mesh ;;
     esac
 }
@@ -72,7 +71,7 @@ two_machines_with_caches() {
 # The ids are random, so any node may become the leader. The commands of the page call another one.
 three_voters() {
     # shellcheck disable=SC2034 # for `block`
-    pages=("$root/docs/concepts/leader.md")
+    pages=("$root/docs/ASTROMESH_MAIA.md")
     printf 'apiVersion: astromesh/v1\nkind: RuntimeConfig\nspec:\n%s\n' "$(block yaml expected_nodes)" >runtime.yaml
     local number
     for number in 0 1 2; do
