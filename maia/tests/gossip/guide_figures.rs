@@ -1,4 +1,4 @@
-//! The traffic that the guide names: `cargo test --test maia guide_figures -- --ignored --nocapture`.
+//! The traffic of frequent changes of metadata: `cargo test --test maia guide_figures -- --ignored --nocapture`.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its figures")]
 
 use maia::proto::NodeBuilder;
