@@ -52,6 +52,8 @@ class Mesh:
             self.start_node(number, (agents or {}) if own else {}, {"providers": [server.provider for server in own], **settings})
         for port in self.ports:
             self.wait_for_servers(Client(port, token), sum(map(len, servers)))
+        for port in self.ports:
+            self.wait_for_leader(Client(port, token))
 
     def start_node(self, number: int, agents: Mapping[str, object], settings: dict[str, object]) -> None:
         name, port = f"node-{number}", self.ports[number]
@@ -71,6 +73,16 @@ class Mesh:
             return len([server for server in servers if server["name"] != "echo" and server["models"]]) == count
 
         poll("a node knows all model servers", knows_all, interval_seconds=0.2)
+
+    @staticmethod
+    def wait_for_leader(node: Client) -> None:
+        """The greatest id takes over some seconds after its start. `doctor` fails if it asks the nodes during that change."""
+
+        def is_final() -> bool:
+            status = node.get("/v1/system/status")["mesh"]
+            return bool(status["leader"] and status["leader"]["node_id"] == max(member["node_id"] for member in status["members"]))
+
+        poll("the node with the greatest id leads", is_final, interval_seconds=0.2)
 
     def command(self, *words: str) -> str:
         """Runs astromeshctl, which must succeed, and returns its output."""
