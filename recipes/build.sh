@@ -8,7 +8,7 @@
 #
 # The compiler uses a profile of running nodes: the programs are compiled twice, and in between a small mesh answers requests for
 # some seconds. This takes twice the time. A gateway then needs less processor time for each request: see
-# benches/src/bin/proxy/README.md. It needs curl, and llvm-profdata of the version that `rustc -vV` names: `rustup component add llvm-tools`.
+# benches/README.md. It needs curl, and llvm-profdata of the version that `rustc -vV` names: `rustup component add llvm-tools`.
 # Without llvm-profdata, the programs are compiled once, without a profile. So they are if this machine has a node and forbids namespaces.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

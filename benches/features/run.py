@@ -2,7 +2,7 @@
 """Measures what each feature costs, with a small and with a large input, and prints a Markdown table.
 
 It needs Linux with unshare, ip and haproxy, and Python 3.11. The exit code is 1 if an action has failed or has given a wrong result, and 3 if
-this machine does not allow namespaces. README.md beside it explains the table.
+this machine does not allow namespaces. benches/README.md explains the table.
 """
 
 import argparse

@@ -2,7 +2,7 @@
 """Compares how Maia, HAProxy, SMG and vllm-router schedule model requests through several gateways, and prints Markdown tables.
 
 It needs Linux with unshare and ip, and Python 3.11. The exit code is 1 if a trial could not run, or if a request through Maia failed or
-ran twice, and 3 if this machine does not allow namespaces. README.md beside it describes the workloads.
+ran twice, and 3 if this machine does not allow namespaces. benches/README.md describes the workloads.
 """
 
 import argparse
@@ -86,7 +86,7 @@ def plan(options: argparse.Namespace, pace_folder: str) -> list[Trial]:
     replays = [name for name in workloads if WORKLOADS[name].needs_trace]
     if replays and not options.trace:
         workloads = [name for name in workloads if name not in replays]
-        print(f"left out: {', '.join(replays)}; name a file with --trace (see benches/scheduling/README.md)", file=sys.stderr)
+        print(f"left out: {', '.join(replays)}; name a file with --trace (see benches/README.md)", file=sys.stderr)
     if options.trace and not os.path.isfile(options.trace):
         sys.exit(f"cannot find the trace {options.trace}: name a file with --trace")
     if not workloads:

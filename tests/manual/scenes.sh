@@ -13,6 +13,7 @@ set_scene() {
     ln -s "$root/target" target
     case ${1#docs/} in
         README.md | guides/install.md | MAIA_GUIDE.md | operations/keys.md) ;;
+        ASTROMESH_MAIA.md) three_voters ;;
         reference/configuration.md) machine_that_invites ;;
         guides/containers.md) compose_recipe ;;
         guides/examples.md) local_cluster ;;
