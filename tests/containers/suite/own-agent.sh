@@ -34,9 +34,10 @@ an_own_agent_is_scaled_and_stops_last() {
     fi
     local files=(-p "$project" -f "$page_folder/recipes/mesh-3node.yml" -f "$page_folder/recipes/own-agent.yml") coder
     export PYTHON_IMAGE=$mark-python
-    # Docker can fail to remove the base of an image that Compose has just removed, which says nothing about the recipe.
-    # shellcheck disable=SC2064 # `files` is gone when the test ends
-    trap "${compose_program[*]} ${files[*]} down --volumes --rmi local; docker rmi $PYTHON_IMAGE || true" EXIT
+    local down="${compose_program[*]} ${files[*]} down"
+    # Docker can fail to remove images that share layers, which says nothing about the recipe.
+    # shellcheck disable=SC2064 # `down` is gone when the test ends
+    trap "$down --volumes; $down --rmi local || true; docker rmi $PYTHON_IMAGE || true" EXIT
     make_python_image
     expect_of_block 'own-agent.yml up -d' 'was asked: hello'
     expect_of_block coder=3
