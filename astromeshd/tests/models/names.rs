@@ -409,26 +409,48 @@ async fn a_llama_cpp_takes_any_name_beside_its_replica_and_none_beside_a_server_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_llama_cpp_takes_any_name_unless_its_static_peer_has_a_real_model() {
+async fn a_llama_cpp_takes_any_name_unless_its_static_peer_may_have_another_model() {
     with_trusted_tls(async |tls| {
         let servers = Servers::start(tls).await;
-        for (local, expected) in [(Local::Absent, 200), (Local::Runs, 404)] {
-            let providers = Vec::from_iter(servers.local(local));
-            let peer = TestNode::new("peer").providers(&providers).start().await;
-            let node = TestNode::new("service-node")
-                .providers(&[servers.service(Kind::LlamaCpp, List::Good)])
-                .peer(peer.name(), peer.url())
-                .start()
-                .await;
-            for _ in 0..2 {
-                get(&node, "/v1/models").await;
-                ask(&node, TYPO, false).await;
+        let llama = vec![servers.service(Kind::LlamaCpp, List::Good)];
+        let [none, other, off] = [Local::Absent, Local::Runs, Local::NeverRan]
+            .map(|local| Vec::from_iter(servers.local(local)));
+        let mut wrong = Vec::new();
+        // The providers of the peer at each of its starts, and the status for the model of `other` after the last one.
+        for (name, starts, expected) in [
+            ("no server", vec![&none], 200),
+            ("a replica", vec![&llama], 200),
+            ("a replica that loads", vec![&llama, &off], 200),
+            ("a model that is gone", vec![&other, &none], 200),
+            ("a model that is off", vec![&other, &off], 503),
+            ("a server that never ran", vec![&off], 503),
+        ] {
+            let address = free_address();
+            let node = TestNode::new("service-node").providers(&llama);
+            let node = node.peer("peer", format!("http://{address}")).start().await;
+            let mut status = 0;
+            for providers in starts {
+                let peer = TestNode::new("peer").port(address.port());
+                let peer = peer.providers(providers).start().await;
+                for _ in 0..2 {
+                    sleep(SETTLING).await;
+                    get(&node, "/v1/models").await;
+                }
                 sleep(SETTLING).await;
+                servers.take_reached();
+                status = ask(&node, LOCAL_MODEL, false).await.status.as_u16();
+                if *providers == other {
+                    assert_eq!(servers.take_reached(), ["local"], "{name}");
+                    assert_eq!(ask(&node, TYPO, false).await.status, 404, "{name}");
+                }
+                peer.kill().await;
             }
-            let answer = ask(&node, TYPO, false).await;
-            assert_eq!(answer.status, expected, "{local:?}: {}", text(&answer));
-            join_all([node, peer].map(Daemon::kill)).await;
+            if status != expected {
+                wrong.push(format!("{name}: {status}, not {expected}"));
+            }
+            node.kill().await;
         }
+        assert!(wrong.is_empty(), "{wrong:#?}");
     })
     .await;
 }

@@ -3,7 +3,7 @@
 use super::{Inventory, MAX_LIST_BYTES, NUMBER, Need, OtherNodes, SERVERS_PATH, Source};
 use crate::network::Network;
 use crate::rng_source::RngSource;
-use astromesh_core::api::{AgentList, ModelList, NodeServers, ServerList};
+use astromesh_core::api::{AgentList, ModelList, ModelServer, NodeServers, ServerList};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::{Body, MeasuresRoundTrip, empty, full, read_bounded};
 use astromesh_mesh::{Membership, NodeContext};
@@ -220,10 +220,15 @@ impl NodeQueries {
         let (agents, models) = (agents?, models?);
         let bytes = agents.as_ref().map_or(0, |(_, bytes)| *bytes)
             + models.as_ref().map_or(0, |(_, bytes)| *bytes);
+        let mut models = models.map(|(list, _)| ModelServer::from(list));
+        if let Some(server) = models.as_mut().filter(|server| server.incomplete) {
+            // Unlike a member, a static peer does not say which models it had before its restart.
+            server.last_models = self.inventory.others().last_complete_names(&source.id);
+        }
         let servers = NodeServers {
             node: source.name.clone(),
             agents: agents.map_or_else(Vec::new, |(list, _)| list.into()),
-            models: models.into_iter().map(|(list, _)| list.into()).collect(),
+            models: Vec::from_iter(models),
             ..NodeServers::default()
         };
         Some((servers, bytes))
