@@ -409,7 +409,7 @@ async fn a_llama_cpp_takes_any_name_beside_its_replica_and_none_beside_a_server_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_llama_cpp_takes_any_name_unless_its_static_peer_may_have_another_model() {
+async fn a_llama_cpp_takes_any_name_unless_its_static_peer_has_another_model() {
     with_trusted_tls(async |tls| {
         let servers = Servers::start(tls).await;
         let llama = vec![servers.service(Kind::LlamaCpp, List::Good)];
@@ -421,9 +421,9 @@ async fn a_llama_cpp_takes_any_name_unless_its_static_peer_may_have_another_mode
             ("no server", vec![&none], 200),
             ("a replica", vec![&llama], 200),
             ("a replica that loads", vec![&llama, &off], 200),
+            ("a replica that has not loaded yet", vec![&off], 200),
             ("a model that is gone", vec![&other, &none], 200),
             ("a model that is off", vec![&other, &off], 503),
-            ("a server that never ran", vec![&off], 503),
         ] {
             let address = free_address();
             let node = TestNode::new("service-node").providers(&llama);

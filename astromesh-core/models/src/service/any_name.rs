@@ -32,13 +32,8 @@ impl Models {
             has_other_model(llama, servers, &node.stopped_servers)
         };
         let Some(mesh) = &self.context.mesh else {
-            // A static peer does not say why its list is incomplete. Without an earlier list, the missing models may be any.
-            let is_unknown =
-                |server: &ModelServer| server.incomplete && server.last_models.is_empty();
-            let may_have_other =
-                |peer: &NodeServers| has_other(peer) || peer.models.iter().any(is_unknown);
             let mut peers = others.lists();
-            return (peers.any(|(_, peer, _)| may_have_other(peer))).then(|| ADVICE.to_owned());
+            return (peers.any(|(_, peer, _)| has_other(peer))).then(|| ADVICE.to_owned());
         };
         let view = mesh.view();
         let is_present = |member: &Member| !matches!(member.status, Status::Dead | Status::Left);

@@ -223,7 +223,7 @@ impl NodeQueries {
         let mut models = models.map(|(list, _)| ModelServer::from(list));
         if let Some(server) = models.as_mut().filter(|server| server.incomplete) {
             // Unlike a member, a static peer does not say which models it had before its restart.
-            server.last_models = self.inventory.others().last_complete_names(&source.id);
+            server.last_models = self.inventory.others().missing_names(&source.id, server);
         }
         let servers = NodeServers {
             node: source.name.clone(),
