@@ -28,6 +28,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::time::sleep;
 
 /// A gateway, and workers that host the agent `ana`.
 struct Mesh {
@@ -375,6 +376,60 @@ async fn a_stop_and_a_start_send_only_the_turns_that_the_other_node_lacks() {
     eventually("the new session is copied", async || has(6).await).await;
     back.stop().await;
     assert_eq!((link.uploaded_bytes() - before) / TURN_BYTES, 1);
+}
+
+/// Without a key, a node refuses the copies of a newcomer until it has reached it.
+#[tokio::test(start_paused = true)]
+async fn a_newcomer_that_is_reached_late_gives_its_sessions_to_all_recipients() {
+    let model = MockServer::new(|_, _| text_response("yes")).await;
+    let worker = |name| {
+        TestNode::new(name)
+            .model_server(&model)
+            .agent("ana", "model: {primary: {provider: p, model: m}}")
+    };
+    let mut wrong = Vec::new();
+    for seconds in [0, 2, 5] {
+        let home = TempDir::new().unwrap();
+        let alone = worker("newcomer").home(&home).start().await;
+        run_with_headers(&alone, "ana", "before", "1", HeaderMap::new()).await;
+        alone.stop().await;
+
+        let first = worker("first").mesh(STEADY).start().await;
+        let second = worker("second").mesh(STEADY).seed(&first).start().await;
+        wait_for_members(&[&first, &second]).await;
+        let (link, address) = (Link::new(Duration::ZERO, 10_000), lab::free_address());
+        let url = format!("http://{}", link.relay_to(address));
+        link.pause(Duration::from_secs(seconds));
+        let newcomer = worker("newcomer").mesh(STEADY).home(&home).seed(&first);
+        let newcomer = newcomer.port(address.port()).advertise(&url).start().await;
+        sleep(Duration::from_millis(1_500)).await;
+        let mut headers = HeaderMap::new();
+        headers.insert(HOPS_HEADER, HeaderValue::from(1));
+        headers.insert(NODE_ID_HEADER, first.id().as_str().parse().unwrap());
+        let answer = run_with_headers(&newcomer, "ana", "meanwhile", "1", headers).await;
+        assert_eq!(node_that_ran(&answer), "newcomer");
+
+        sleep(Duration::from_secs(20)).await;
+        for node in [first, second, newcomer] {
+            let kept = node.status().await.node.sessions.kept;
+            if kept != 2 {
+                wrong.push(format!("after {seconds} s, {} has {kept}", node.name()));
+            }
+            node.kill().await;
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_always_refuses_copies_is_soon_left_alone() {
+    let mesh = Mesh::start(&["", "session_copies: 0"]).await;
+    mesh.ask_at(0, "s", "1").await;
+    sleep(Duration::from_secs(15)).await;
+    let updates = mesh.updates().await;
+    assert!(updates[1] > 0, "{updates:?}");
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(mesh.updates().await, updates);
 }
 
 #[tokio::test(start_paused = true)]
