@@ -6,6 +6,8 @@ mod browser_waits;
 mod containers;
 mod deletion;
 mod events;
+#[cfg(target_os = "linux")]
+mod folder_faults;
 mod health;
 mod maintenance;
 #[cfg(target_os = "linux")]

@@ -46,6 +46,11 @@ fn signature(secret: &str, message: &str) -> String {
 
 /// Sends a message with a valid signature.
 pub(crate) async fn send(node: &Daemon, channel: &str, body: &str) -> Answer {
+    send_to(&node.url(), channel, body).await
+}
+
+/// The same for the node at `url`.
+pub(crate) async fn send_to(url: &maia::Url, channel: &str, body: &str) -> Answer {
     let at = now();
     let headers = header_map(&[
         ("x-astromesh-timestamp", at.to_string()),
@@ -56,13 +61,7 @@ pub(crate) async fn send(node: &Daemon, channel: &str, body: &str) -> Answer {
         // Nodes forward the owner of a session in this header. A client must not be able to remove it with `Connection`.
         ("connection", "x-astromesh-session-owner".to_owned()),
     ]);
-    post_with(
-        &node.url(),
-        &format!("/v1/channels/{channel}"),
-        body,
-        headers,
-    )
-    .await
+    post_with(url, &format!("/v1/channels/{channel}"), body, headers).await
 }
 
 #[tokio::test(start_paused = true)]
