@@ -16,6 +16,7 @@ pub mod report;
 pub mod runs;
 #[cfg(feature = "schema")]
 mod schema;
+pub mod storage;
 pub mod streams;
 pub mod text;
 pub mod ticker;

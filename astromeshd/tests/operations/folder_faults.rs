@@ -3,9 +3,7 @@
 
 use crate::agents::channels;
 use crate::support::child_process::ChildProcess;
-use crate::support::{
-    CHAT, STEADY, TestNode, bearer, eventually, folder_with_agent, post_with,
-};
+use crate::support::{CHAT, STEADY, TestNode, bearer, eventually, folder_with_agent, post_with};
 use astromesh_client::status::first_problem;
 use astromesh_core::api::{DeletionReceipt, RevocationReceipt};
 use astromesh_core::http::Answer;
@@ -221,7 +219,8 @@ fn stem(file: &Path) -> &str {
 
 /// Whether a node can tell that the file is damaged. It does not parse the input of a finished batch, for example.
 fn is_parsed(file: &Path) -> bool {
-    file.extension().is_some_and(|extension| extension != "lock")
+    file.extension()
+        .is_some_and(|extension| extension != "lock")
 }
 
 /// Starts a node whose `file` cannot be used, and has these bytes.
@@ -293,7 +292,9 @@ async fn each_file_is_damaged_or_unreadable() {
         fs::write(&path, &bytes).unwrap();
         check_start(&machine, file, &bytes).await;
     };
-    stream::iter(cases).for_each_concurrent(AT_ONCE, check).await;
+    stream::iter(cases)
+        .for_each_concurrent(AT_ONCE, check)
+        .await;
 }
 
 /// A fault of each sync of one file, or of all files. It ends when this is dropped.
@@ -309,7 +310,9 @@ impl SyncFault {
         file: Option<&Path>,
         fault: &str,
     ) -> Self {
-        let (trace, log) = ["trace", "log"].map(|it| machine.home.path().join(it)).into();
+        let (trace, log) = ["trace", "log"]
+            .map(|it| machine.home.path().join(it))
+            .into();
         let mut strace = Command::new("strace");
         strace.args(["-f", "-p", &node.pid().to_string(), "--trace=/f.*sync"]);
         strace.arg(format!("--inject=/f.*sync:{fault}"));

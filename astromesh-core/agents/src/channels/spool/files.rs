@@ -4,7 +4,7 @@
 //! functions block.
 
 use crate::channels::message::Message;
-use crate::disk::{Folder, OpenFile};
+use astromesh_core::storage::disk::{Folder, OpenFile};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::{self, Read};

@@ -1,9 +1,9 @@
 //! Messages with a full disk or an error at each operation, and then a kill or a power failure at each moment.
 
 use super::*;
-use crate::disk::simulation::{Fault, Files, SimulatedFolder, has_text};
 use astromesh_core::api::RunRequest;
 use astromesh_core::deletion::tombstones::DataId;
+use astromesh_core::storage::simulation::{Fault, Files, SimulatedFolder, has_text};
 use futures_util::FutureExt;
 use maia::Rng;
 use maia::store::Operation;

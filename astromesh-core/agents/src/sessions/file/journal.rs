@@ -3,7 +3,6 @@
 //! A journal follows the sessions in memory: it appends the turns that the file lacks, and notes the lines that are obsolete. If a session
 //! has lost a turn, the other turns of that line are appended again. Nothing here syncs, because answers wait for the journal's lock.
 
-use crate::disk::{Folder, OpenFile};
 use crate::run::session_key::SessionKey;
 use crate::sessions::file::format::{self, Contents, Line, Place};
 use crate::sessions::replicated_store::{ReplicatedStore, last_deleted};
@@ -12,6 +11,7 @@ use crate::sessions::turn_list::{TurnId, TurnList};
 use astromesh_core::clock;
 use astromesh_core::deletion::spare_space;
 use astromesh_core::deletion::tombstones::Tombstones;
+use astromesh_core::storage::disk::{Folder, OpenFile};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -355,7 +355,7 @@ fn bytes(places: &[Place]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::simulation::{Fault, Files, SimulatedFolder};
+    use astromesh_core::storage::simulation::{Fault, Files, SimulatedFolder};
 
     #[test]
     fn the_file_is_written_again_when_the_clock_was_set() {

@@ -2,13 +2,13 @@
 
 use super::format::now;
 use super::writer::{DAMAGED_NAME, FILE_NAME, Writer};
-use crate::disk::simulation::{Fault, Files, SimulatedFolder, has_text};
 use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
 use crate::sessions::replicated_store::ReplicatedStore;
 use crate::sessions::turn_list::TurnId;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::deletion::tombstones::DataId;
+use astromesh_core::storage::simulation::{Fault, Files, SimulatedFolder, has_text};
 use futures_util::FutureExt;
 use maia::Rng;
 use maia::store::Operation;

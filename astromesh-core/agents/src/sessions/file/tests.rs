@@ -1,6 +1,5 @@
 use super::format::now;
 use super::*;
-use crate::disk::simulation::{Fault, Files, SimulatedFolder, has_text};
 use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
 use crate::sessions::attempt::Attempt;
@@ -9,6 +8,7 @@ use crate::sessions::turn_list::TurnList;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::config::settings::{Environment, Flags};
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
+use astromesh_core::storage::simulation::{Fault, Files, SimulatedFolder, has_text};
 use astromesh_core::text::text_file;
 use futures_util::FutureExt;
 use maia::store::Operation;

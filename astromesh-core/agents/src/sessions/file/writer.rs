@@ -6,11 +6,11 @@
 //!
 //! All of them block. Any number of threads may append, but only one may call the other functions at a time.
 
-use crate::disk::{Folder, OpenFile};
 use crate::sessions::file::format::{self, Place};
 use crate::sessions::file::journal::Journal;
 use crate::sessions::replicated_store::ReplicatedStore;
 use astromesh_core::deletion::tombstones::Tombstones;
+use astromesh_core::storage::disk::{Folder, OpenFile};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! A folder in memory that fails as a disk does, and that knows what a crash after each operation can leave.
 
-use crate::disk::{Folder, OpenFile};
+use crate::storage::disk::{Folder, OpenFile};
 use maia::Rng;
 use maia::store::Operation;
 use parking_lot::Mutex;
@@ -14,11 +14,11 @@ use std::sync::Arc;
 const PAGE_BYTES: usize = 64;
 
 /// The contents of files, by their names.
-pub(crate) type Files = BTreeMap<String, Vec<u8>>;
+pub type Files = BTreeMap<String, Vec<u8>>;
 
 /// What goes wrong. Operations that change the disk are counted from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     None,
     /// From this operation on, no file can be created or grow. The first write that fails leaves half of its bytes.
     FullFrom(usize),
@@ -28,7 +28,7 @@ pub(crate) enum Fault {
 
 /// Clones share the files.
 #[derive(Clone, Debug)]
-pub(crate) struct SimulatedFolder(Arc<Mutex<State>>);
+pub struct SimulatedFolder(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
@@ -51,7 +51,7 @@ impl fmt::Debug for Hook {
 
 /// The disk at one time. Each list has the durable state first, and then all later ones.
 #[derive(Clone, Debug)]
-pub(crate) struct Moment {
+pub struct Moment {
     names: Vec<BTreeMap<String, usize>>,
     inodes: Vec<Vec<Arc<Vec<u8>>>>,
 }
@@ -64,7 +64,7 @@ struct SimulatedFile {
 
 impl Fault {
     /// No fault, and each fault at each of this many operations.
-    pub(crate) fn all(operations: usize) -> impl Iterator<Item = Self> {
+    pub fn all(operations: usize) -> impl Iterator<Item = Self> {
         let faults = (0..operations).flat_map(|at| [Self::FullFrom(at), Self::ErrorAt(at)]);
         [Self::None].into_iter().chain(faults)
     }
@@ -72,7 +72,7 @@ impl Fault {
 
 impl Moment {
     /// What the next process finds if this one is killed.
-    pub(crate) fn after_kill(&self) -> Files {
+    pub fn after_kill(&self) -> Files {
         let names = latest(&self.names).iter();
         let files =
             names.map(|(name, inode)| (name.clone(), latest(&self.inodes[*inode]).to_vec()));
@@ -81,7 +81,7 @@ impl Moment {
 
     /// What it may find after a power failure. Since the last sync, each change of a name has happened or not, and each length and each
     /// page is in any of its states.
-    pub(crate) fn after_power_failure(&self, rng: &mut Rng) -> Files {
+    pub fn after_power_failure(&self, rng: &mut Rng) -> Files {
         let mut names = self.names[0].clone();
         for change in self.names.windows(2).filter(|_| rng.below(2) == 0) {
             let (before, after) = (&change[0], &change[1]);
@@ -107,7 +107,7 @@ impl Moment {
     }
 
     /// Whether a power failure leaves the same as a kill.
-    pub(crate) fn is_durable(&self) -> bool {
+    pub fn is_durable(&self) -> bool {
         let mut inodes = latest(&self.names).values();
         self.names.len() == 1 && inodes.all(|inode| self.inodes[*inode].len() == 1)
     }
@@ -122,7 +122,7 @@ fn any<'a, T>(states: &'a [T], rng: &mut Rng) -> &'a T {
 }
 
 /// Whether any of the files has this text.
-pub(crate) fn has_text(files: &Files, text: &str) -> bool {
+pub fn has_text(files: &Files, text: &str) -> bool {
     files
         .values()
         .any(|bytes| String::from_utf8_lossy(bytes).contains(text))
@@ -130,7 +130,7 @@ pub(crate) fn has_text(files: &Files, text: &str) -> bool {
 
 impl SimulatedFolder {
     /// A folder in which these files are durable.
-    pub(crate) fn new(files: Files, fault: Fault) -> Self {
+    pub fn new(files: Files, fault: Fault) -> Self {
         let now = Moment {
             names: vec![files.keys().cloned().zip(0..).collect()],
             inodes: files
@@ -148,16 +148,16 @@ impl SimulatedFolder {
         })))
     }
 
-    pub(crate) fn shared(&self) -> Arc<dyn Folder> {
+    pub fn shared(&self) -> Arc<dyn Folder> {
         Arc::new(self.clone())
     }
 
-    pub(crate) fn set_fault(&self, fault: Fault) {
+    pub fn set_fault(&self, fault: Fault) {
         self.0.lock().fault = fault;
     }
 
     /// Calls `hook` before the next write or sync of a file. It may block, or use the folder.
-    pub(crate) fn before_next(&self, operation: Operation, hook: impl FnOnce() + Send + 'static) {
+    pub fn before_next(&self, operation: Operation, hook: impl FnOnce() + Send + 'static) {
         self.0.lock().hook = Some(Hook(operation, Box::new(hook)));
     }
 
@@ -168,20 +168,20 @@ impl SimulatedFolder {
         }
     }
 
-    pub(crate) fn operations(&self) -> usize {
+    pub fn operations(&self) -> usize {
         self.0.lock().operations
     }
 
     /// The index of the present moment among the [`moments`](Self::moments).
-    pub(crate) fn time(&self) -> usize {
+    pub fn time(&self) -> usize {
         self.0.lock().moments.len() - 1
     }
 
-    pub(crate) fn moments(&self) -> Vec<Moment> {
+    pub fn moments(&self) -> Vec<Moment> {
         self.0.lock().moments.clone()
     }
 
-    pub(crate) fn files(&self) -> Files {
+    pub fn files(&self) -> Files {
         self.0.lock().now.after_kill()
     }
 

@@ -1,7 +1,7 @@
 //! Group commit: requests that wait for the disk at the same time share one write. A disk that hangs then holds one thread, and not
 //! one for each request. Once a write is late, requests do not wait for the disk until a write has been quick again.
 
-use crate::disk::WRITE_TIMEOUT;
+use crate::storage::disk::WRITE_TIMEOUT;
 use futures_util::FutureExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// Runs one write at a time. Each write must store the changes of all callers.
 #[derive(Debug, Default)]
-pub(crate) struct GroupCommit {
+pub struct GroupCommit {
     writing: Arc<Mutex<()>>,
     writes_begun: AtomicU64,
     is_late: Arc<AtomicBool>,
@@ -20,11 +20,7 @@ pub(crate) struct GroupCommit {
 impl GroupCommit {
     /// Waits for a write that begins after this call: `write`, or the write of another caller. Returns whether that has ended by the
     /// `deadline`. If not, the changes may need another call.
-    pub(crate) async fn run(
-        &self,
-        deadline: Instant,
-        write: impl FnOnce() + Send + 'static,
-    ) -> bool {
+    pub async fn run(&self, deadline: Instant, write: impl FnOnce() + Send + 'static) -> bool {
         let written = self.write(write);
         if self.is_late() {
             // This begins a write, unless one still hangs.
@@ -53,7 +49,7 @@ impl GroupCommit {
     }
 
     /// Whether the last write has taken too long, or still does.
-    pub(crate) fn is_late(&self) -> bool {
+    pub fn is_late(&self) -> bool {
         self.is_late.load(Ordering::Relaxed)
     }
 }

@@ -1,20 +1,20 @@
 //! What a node says, in its log and in `doctor`, while it cannot store data.
 
-use astromesh_core::text::text_file::write_warning;
+use crate::text::text_file::write_warning;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The cause if the disk has not ended an operation in time.
-pub(crate) const SLOW_DISK: &str = "the disk does not respond in time";
+pub const SLOW_DISK: &str = "the disk does not respond in time";
 
 /// A disk that fails on and off is logged once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The warning about one kind of data.
 #[derive(Debug)]
-pub(crate) struct DiskWarning {
+pub struct DiskWarning {
     data: &'static str,
     path: PathBuf,
     state: Mutex<State>,
@@ -29,7 +29,7 @@ struct State {
 
 impl DiskWarning {
     /// For `data`, such as "sessions", that are stored in `path`.
-    pub(crate) fn new(data: &'static str, path: PathBuf) -> Self {
+    pub fn new(data: &'static str, path: PathBuf) -> Self {
         Self {
             data,
             path,
@@ -38,7 +38,7 @@ impl DiskWarning {
     }
 
     /// Sets the cause, or clears it.
-    pub(crate) fn set(&self, cause: Option<String>) {
+    pub fn set(&self, cause: Option<String>) {
         let state = &mut *self.state.lock();
         let text = cause.map(|cause| write_warning(self.data, &self.path, cause));
         let is_same = text == state.text;
@@ -56,7 +56,7 @@ impl DiskWarning {
         }
     }
 
-    pub(crate) fn get(&self) -> Option<String> {
+    pub fn get(&self) -> Option<String> {
         self.state.lock().text.clone()
     }
 }

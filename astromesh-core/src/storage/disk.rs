@@ -1,11 +1,6 @@
-//! The files that sessions and messages of channels have in the folder of the node.
+//! Operations on the files in one folder.
 //!
 //! All operations block. They are behind traits, so that tests can fail each one, and can see what a power failure would leave.
-
-pub(crate) mod group_commit;
-#[cfg(test)]
-pub(crate) mod simulation;
-pub(crate) mod warning;
 
 use maia::store::Disk;
 use parking_lot::Mutex;
@@ -17,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a response waits for the disk. Slack waits 3 s for an acknowledgement.
-pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A folder that only this process writes to.
-pub(crate) trait Folder: Debug + Send + Sync {
+pub trait Folder: Debug + Send + Sync {
     /// The path of a file, for messages.
     fn path(&self, name: &str) -> PathBuf;
 
@@ -47,7 +42,7 @@ pub(crate) trait Folder: Debug + Send + Sync {
 }
 
 /// A file that several threads can write to.
-pub(crate) trait OpenFile: Debug + Send + Sync {
+pub trait OpenFile: Debug + Send + Sync {
     /// The bytes then outlast the process. After an error, the file may have their beginning.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
@@ -57,7 +52,7 @@ pub(crate) trait OpenFile: Debug + Send + Sync {
 
 /// A folder of the operating system.
 #[derive(Debug)]
-pub(crate) struct SystemFolder(pub(crate) PathBuf);
+pub struct SystemFolder(pub PathBuf);
 
 #[derive(Debug)]
 struct SystemFile {
