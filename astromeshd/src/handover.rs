@@ -1,42 +1,32 @@
 //! The part of the daemon in `astromeshctl service install`, which moves the folder of a node to the system service.
 
-use astromesh_core::config::settings::{
-    STOP_REQUEST, ServiceRecord, Settings, node_folder_name, service_folder,
-};
+use astromesh_core::config::settings::{ServiceRecord, Settings, service_folder};
+use astromesh_core::storage::STOP_REQUEST;
 use astromesh_core::ticker::Ticker;
 use std::fs;
 use std::future::pending;
-use std::path::Path;
-use std::sync::OnceLock;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot::Receiver;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 /// The log target of the start and the end of the program.
 const LOG: &str = "astromeshd";
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sends to `stop` when the command asks this node to shut down. `ticker` is set once the node has started.
+/// Sends to `stop` when the command asks this node to shut down. `started` gets the folder of the node, if it has one.
 pub(crate) async fn forward_stop_request(
-    settings: &Settings,
+    started: Receiver<(PathBuf, Ticker)>,
     stop: &UnboundedSender<&'static str>,
-    ticker: &OnceLock<Ticker>,
 ) -> ! {
-    let Some(folder) = own_folder(settings) else {
+    let Ok((folder, ticker)) = started.await else {
         pending::<!>().await
     };
-    let request = folder
-        .join(node_folder_name(&settings.node_name))
-        .join(STOP_REQUEST);
-    // An interrupted command may have left one.
-    drop(fs::remove_file(&request));
+    let request = folder.join(STOP_REQUEST);
     loop {
-        match ticker.get() {
-            Some(ticker) => ticker.tick(INTERVAL).await,
-            None => sleep(INTERVAL).await,
-        }
+        ticker.tick(INTERVAL).await;
         let request = request.clone();
         // It may be on a slow network drive.
         if let Ok(Ok(())) = spawn_blocking(move || fs::remove_file(request)).await {

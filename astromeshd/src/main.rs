@@ -16,9 +16,10 @@ use report::{print, print_check};
 #[cfg(feature = "ctl")]
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Once, OnceLock};
+use std::sync::Once;
 use system::Signals;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
 
 mod allocator;
 mod exit;
@@ -142,9 +143,11 @@ async fn supervise(
             log::warn!("{warning}");
         }
         handover::warn_if_moved(&settings);
-        let ticker = OnceLock::new();
+        let (start, started) = oneshot::channel();
         let on_start = async |daemon: &Daemon| {
-            ticker.get_or_init(|| daemon.ticker());
+            if let Some(folder) = daemon.folder() {
+                drop(start.send((folder.to_owned(), daemon.ticker())));
+            }
             report::log_start(daemon, &settings);
             system::tell_ready(&format!("listens on {}", daemon.address()));
             first_start.call_once(|| {
@@ -165,7 +168,7 @@ async fn supervise(
         let shutdown = tokio::select! {
             biased;
             never = forward_signals(&mut signals, &stop, reload) => match never {},
-            never = handover::forward_stop_request(&settings, &stop, &ticker) => match never {},
+            never = handover::forward_stop_request(started, &stop) => match never {},
             shutdown = supervisor.run(settings.clone(), on_start) => shutdown,
         };
         match shutdown.map_err(ExitError::supervisor)? {

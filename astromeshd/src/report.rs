@@ -66,7 +66,7 @@ pub(crate) fn log_start(daemon: &Daemon, settings: &Settings) {
             ""
         }
     );
-    if let Some(problem) = settings.folder_problem() {
+    if let Some(problem) = daemon.folder_problem() {
         log::warn!(target: LOG, "{problem}");
     }
     if settings.is_closed_by_default()

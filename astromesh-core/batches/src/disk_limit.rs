@@ -4,7 +4,7 @@
 use crate::Batches;
 use crate::catalog::FOLDER_BYTES;
 use crate::rejection::{Rejection, reject};
-use astromesh_core::text::text_file::write_warning;
+use astromesh_core::storage::write_warning;
 use hyper::StatusCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -57,7 +57,7 @@ impl Batches {
 
     /// Rejects a file for which the file system has no room. A container's volume may be much smaller than the limit.
     fn check_volume(&self, bytes: u64) -> Result<(), Rejection> {
-        match self.context.settings.free_disk_bytes() {
+        match self.context.folder.free_bytes() {
             Some(free) if free < bytes.saturating_add(SPARE_BYTES) => {
                 let reason = format!(
                     "the volume with the folder of this node is full: {free} bytes are free, the request needs {bytes}, and {SPARE_BYTES} stay free for results and sessions; delete batches and files, or give the node a larger volume"
@@ -94,7 +94,7 @@ impl Batches {
 
     /// A node without batches may have a small volume on purpose. There, only a volume that has filled up completely counts.
     fn is_volume_full(&self) -> bool {
-        let Some(free) = self.context.settings.free_disk_bytes() else {
+        let Some(free) = self.context.folder.free_bytes() else {
             return false;
         };
         if self.had_room && free < FOLDER_BYTES {

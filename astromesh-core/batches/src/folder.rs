@@ -11,7 +11,7 @@
 
 use crate::head::Head;
 use crate::result_log::{self, ResultIndex, StoredResult, line_starts};
-use astromesh_core::config::settings::lock_folder;
+use astromesh_core::storage::lock_folder;
 use maia::Rng;
 use maia::jobs::{Attempts, End, ListId};
 use maia::store::{Disk, StagedFile, if_exists};

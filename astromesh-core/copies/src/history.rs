@@ -1,10 +1,8 @@
 //! The models that this machine has had. A model that a person has deleted comes back only if a person asks for it.
 
-use astromesh_core::config::settings::{Settings, node_folder};
-use astromesh_core::text::text_file;
+use astromesh_core::storage::{NodeFolder, StateFile};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 const FILE: &str = "models.json";
 
@@ -14,26 +12,16 @@ const MAX_MODELS: usize = 4_096;
 /// The models by their names in lower case, without the tag `latest`.
 #[derive(Debug)]
 pub(crate) struct ModelHistory {
-    /// `None` if the node has no folder. Then it remembers them until it ends.
-    file: Option<PathBuf>,
+    file: StateFile<BTreeMap<String, bool>>,
     /// Whether the mesh has brought each model.
     models: Mutex<BTreeMap<String, bool>>,
 }
 
 impl ModelHistory {
-    pub(crate) fn open(settings: &Settings) -> Self {
-        let folder = settings
-            .environment
-            .own_file()
-            .and_then(|file| file.parent());
-        let folder = folder.and_then(|folder| node_folder(folder, &settings.node_name).ok());
-        let file = folder.map(|folder| folder.join(FILE));
-        let text = file.as_ref().and_then(|file| text_file::read(file).ok());
-        let models = text.and_then(|text| serde_json::from_str(&text).ok());
-        Self {
-            file,
-            models: Mutex::new(models.unwrap_or_default()),
-        }
+    pub(crate) fn open(folder: &NodeFolder) -> Self {
+        let (file, stored) = folder.state_file(FILE, "the models that this machine has had");
+        let models = Mutex::new(stored.ok().unwrap_or_default());
+        Self { file, models }
     }
 
     /// Whether the machine has had the model.
@@ -74,16 +62,8 @@ impl ModelHistory {
     /// Changes the models, and stores them if `change` says that they are others now.
     fn change(&self, change: impl FnOnce(&mut BTreeMap<String, bool>) -> bool) {
         let mut models = self.models.lock();
-        let has_changed = change(&mut models);
-        let Some(file) = self.file.as_ref().filter(|_| has_changed) else {
-            return;
-        };
-        let text = serde_json::to_string(&*models).expect("text always makes JSON");
-        if let Err(error) = text_file::replace(file, &text) {
-            log::warn!(
-                "cannot store which models this machine has had in {}: {error}",
-                file.display()
-            );
+        if change(&mut models) {
+            self.file.set(&models);
         }
     }
 }
@@ -99,10 +79,7 @@ mod tests {
 
     #[test]
     fn models_are_remembered_by_their_short_names() {
-        let history = ModelHistory {
-            file: None,
-            models: Mutex::default(),
-        };
+        let history = ModelHistory::open(&NodeFolder::default());
         history.add(["Fox:latest", "bear:7b"].into_iter());
         assert!(history.has("fox") && history.has("BEAR:7b") && !history.has("bear"));
         history.add_brought("bear:7b");

@@ -7,4 +7,5 @@ pub(crate) mod former_members;
 pub(crate) mod identity;
 pub(crate) mod leading_daemon;
 pub(crate) mod local_node;
+pub(crate) mod machine_key;
 pub(crate) mod namesakes;

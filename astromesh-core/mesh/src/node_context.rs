@@ -4,6 +4,7 @@ use crate::{Lifecycle, LocalNode, Membership};
 use astromesh_core::config::settings::Settings;
 use astromesh_core::counters::NamedCounters;
 use astromesh_core::http::body_limit::Bodies;
+use astromesh_core::storage::NodeFolder;
 use astromesh_telemetry::metrics::Metrics;
 use astromesh_telemetry::traces::Traces;
 use maia::Url;
@@ -20,6 +21,8 @@ pub struct NodeContext {
     pub settings: Arc<Settings>,
     /// This node, as other nodes see it.
     pub node: LocalNode,
+    /// Where it stores its data.
+    pub folder: Arc<NodeFolder>,
     /// `None` if the mesh is off.
     pub mesh: Option<Arc<Membership>>,
     /// Whether this node accepts requests.
@@ -47,6 +50,7 @@ impl NodeContext {
         let rejected = Arc::<NamedCounters>::default();
         let bodies = Bodies::new(settings.limits.all_bodies_bytes, Arc::clone(&rejected));
         Arc::new(Self {
+            folder: Arc::clone(&node.folder),
             mesh,
             lifecycle: Lifecycle::default(),
             loads: Arc::clone(&node.loads),

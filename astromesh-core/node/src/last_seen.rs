@@ -1,5 +1,5 @@
 //! Keeps across a restart what may be missing: the dead members, and the names of the agents and
-//! models of each member and of each own provider. A file that cannot be read counts as empty.
+//! models of each member and of each own provider.
 //!
 //! Without the names, a restarted node would answer 404 for a model whose machine is only off, or
 //! let a llama.cpp, which takes any name, answer with another model. A member that fails while this
@@ -10,21 +10,19 @@ mod format;
 
 use crate::app::App;
 use astromesh_core::clock;
-use astromesh_core::text::text_file;
 use astromesh_models::LastNames;
 use astromesh_router::LastList;
 use file::State;
 use format::{MeshIdentity, Stored, StoredMember, StoredProvider, end_of_hour, start_of_day};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// How often the node looks for changes.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Gives the parts of a node what the file has. Call this before the first request.
-pub(crate) async fn restore(app: &App) {
-    let stored = &app.last_seen.state.lock().await.written;
+pub(crate) fn restore(app: &App) {
+    let stored = &app.last_seen.state.lock().written;
     for provider in &stored.providers {
         let last = LastNames {
             names: Arc::new(provider.models.clone()),
@@ -54,17 +52,17 @@ pub(crate) async fn keep(app: Arc<App>) {
             // Also without clients, this node must know which names belong to other nodes.
             app.router.inventory.need();
         }
-        store(&app).await;
+        store(&app);
         app.context.node.ticker.tick(INTERVAL).await;
     }
 }
 
-/// Writes the file if it is out of date.
-pub(crate) async fn store(app: &App) {
-    let Some(path) = &app.last_seen.path else {
+/// Has the file written if it is out of date.
+pub(crate) fn store(app: &App) {
+    if app.context.folder.path().is_none() {
         return;
-    };
-    let mut state = app.last_seen.state.lock().await;
+    }
+    let mut state = app.last_seen.state.lock();
     let mut next = Stored::default();
     for (base_url, last) in app.models.providers_here().last_names() {
         if !last.names.is_empty() {
@@ -99,23 +97,10 @@ pub(crate) async fn store(app: &App) {
         next.members = lists.map(StoredMember::from_list).collect();
     }
     if next != state.written {
-        let text = serde_json::to_string(&next).expect("texts and numbers always make JSON");
-        let file = path.clone();
-        let result = spawn_blocking(move || text_file::replace(&file, &text)).await;
-        if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
-            if !state.is_failing && app.folder_problem.is_none() {
-                log::warn!(
-                    "cannot write {}: {error}; until that works, a restart makes this node forget which members and models are missing",
-                    path.display()
-                );
-            }
-            state.is_failing = true;
-            return;
-        }
+        app.last_seen.file.set(&next);
     }
     *state = State {
         written: next,
         source,
-        is_failing: false,
     };
 }

@@ -98,7 +98,11 @@ async fn close_connections(app: &App, listener: &mut Listener, deadline: Instant
 
 async fn save_state(app: &App, deadline: Instant) {
     let saved = async {
-        tokio::join!(app.agents.close_session_file(), usage::save(app));
+        tokio::join!(
+            app.agents.close_session_file(),
+            usage::save(app),
+            app.context.folder.flush()
+        );
     };
     let deadline = deadline.max(Instant::now() + SAVING);
     if logged(timeout_at(deadline, saved), || "the disk".to_owned())

@@ -37,9 +37,7 @@ mod seeds_file;
 mod service_access;
 mod service_record;
 mod source_files;
-mod storage;
 mod traces;
-mod usage_file;
 
 pub use crate::config::config_file::parse_seconds;
 pub use address::{Seed, ServiceName};
@@ -53,10 +51,7 @@ pub use local_api::LocalApi;
 pub use logging::{Log, LogFormat};
 pub use memory::SessionStoreSettings;
 pub use mesh::MeshSettings;
-pub use own_folder::{
-    STOP_REQUEST, is_of_package, lock_folder, node_folder, node_folder_name, record_for_services,
-    service_folder,
-};
+pub use own_folder::{is_of_package, record_for_services, service_folder};
 pub use providers::{ProviderKind, ProviderSettings};
 pub use service_access::{return_files_to_service, sudo_advice};
 pub use service_record::ServiceRecord;
@@ -114,7 +109,7 @@ pub struct Settings {
     pub providers: Vec<ProviderSettings>,
     /// Whether the node looks for model servers on its machine.
     pub find_servers: bool,
-    /// The file in which the node keeps who has used how much of its models.
+    /// The file in which the node keeps who has used how much of its models, if a setting names one.
     pub usage_file: Option<PathBuf>,
     /// The models that the mesh may put on this machine.
     pub models: ModelSettings,
@@ -445,9 +440,6 @@ impl Settings {
             mesh.config.requires_key = key.as_ref().is_some_and(|key| !key.accepts_plain);
             mesh.find_members &= mesh.config.requires_key;
         }
-        let usage_file = spec
-            .usage_file
-            .or_else(|| usage_file::default(environment, &origin, &node_name));
         let mut settings = Self {
             is_generated: origin.is_generated(),
             hidden_file_note: environment.hidden_file_note(&origin),
@@ -462,7 +454,7 @@ impl Settings {
             peers,
             providers,
             find_servers,
-            usage_file,
+            usage_file: spec.usage_file,
             models: spec.models,
             defaults: spec.defaults,
             channels,

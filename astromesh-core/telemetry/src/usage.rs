@@ -1,27 +1,23 @@
 //! Who has used how much of the models of this node. Only the node beside a server counts, so the sum over all nodes is right without any
 //! agreement between them.
 
+mod file;
 mod last_days;
 mod periods;
+
+pub use self::file::UsageFile;
 
 use self::last_days::LastDays;
 use self::periods::{Key, OTHERS, Periods, Row};
 use astromesh_core::api::{NodeUsage, UsageRow};
 use astromesh_core::clock;
-use astromesh_core::deletion::spare_space;
 use astromesh_core::deletion::tombstones::Tombstones;
 use astromesh_core::identity::client_name::ClientName;
-use astromesh_core::text::text_file;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fmt;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -48,20 +44,6 @@ const MAX_MODEL_BYTES: usize = 128;
 #[derive(Debug)]
 pub struct UsageTable {
     rows: Mutex<Rows>,
-    /// Where they outlive the process.
-    file: Option<PathBuf>,
-    /// It is locked while the file is written.
-    stored: Mutex<Stored>,
-    /// Why the last write of rows has failed.
-    warning: Mutex<Option<String>>,
-}
-
-/// What the file contains.
-#[derive(Debug, Default)]
-struct Stored {
-    deleted: Tombstones,
-    /// The hash of its text, if the last write has succeeded.
-    hash: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -73,18 +55,6 @@ struct Rows {
     /// Of the other nodes that serve models.
     last_days: LastDays,
     /// The clients whose rows were deleted.
-    deleted: Tombstones,
-}
-
-/// The format of the file.
-#[derive(Debug, Deserialize, Serialize)]
-struct SavedUsage {
-    #[serde(flatten)]
-    usage: NodeUsage,
-    /// The other nodes that serve models, with the last day on which each was in the mesh.
-    #[serde(default)]
-    last_days: BTreeMap<String, String>,
-    #[serde(default, skip_serializing_if = "Tombstones::is_empty")]
     deleted: Tombstones,
 }
 
@@ -118,33 +88,22 @@ impl fmt::Debug for Watcher {
     }
 }
 
-impl UsageTable {
-    /// A table that goes on with the one in `file`, if there is a file.
-    pub fn open(file: Option<&Path>) -> Self {
-        let mut table = Self {
-            rows: Mutex::new(Rows {
-                since: clock::timestamp(),
-                days: Periods::default(),
-                months: Periods::default(),
-                last_days: LastDays::default(),
-                deleted: Tombstones::default(),
-            }),
-            file: file.map(Path::to_owned),
-            stored: Mutex::default(),
-            warning: Mutex::default(),
+impl Default for UsageTable {
+    fn default() -> Self {
+        let rows = Rows {
+            since: clock::timestamp(),
+            days: Periods::default(),
+            months: Periods::default(),
+            last_days: LastDays::default(),
+            deleted: Tombstones::default(),
         };
-        if let Some(file) = file.filter(|file| file.exists())
-            && let Err(reason) = table.load(file)
-        {
-            let file = file.display();
-            log::error!(
-                "cannot go on with the usage in {file}: {reason}; the node counts in memory until you remove the file and restart it"
-            );
-            table.file = None;
+        Self {
+            rows: Mutex::new(rows),
         }
-        table
     }
+}
 
+impl UsageTable {
     /// A request of `client` to `model` has come.
     pub fn begin(self: &Arc<Self>, client: ClientName, model: &str) -> ModelUse {
         self.begin_on(today(), client, model)
@@ -219,114 +178,6 @@ impl UsageTable {
     /// The clients whose rows were deleted.
     pub fn deleted(&self) -> Tombstones {
         self.rows.lock().deleted.clone()
-    }
-
-    /// Adds what an earlier process has written.
-    fn load(&self, file: &Path) -> Result<(), String> {
-        let text = text_file::read(file).map_err(|error| error.to_string())?;
-        let saved: SavedUsage = serde_json::from_str(&text).map_err(|error| error.to_string())?;
-        let SavedUsage {
-            usage,
-            last_days,
-            deleted,
-        } = saved;
-        let since = Timestamp::from_millisecond((usage.since * 1_000.0) as i64);
-        let mut rows = self.rows.lock();
-        rows.since = rows.since.min(since.unwrap_or(rows.since));
-        let date = |text: &str| text.parse().map_err(|_| format!("{text:?} is no day"));
-        for row in usage.rows {
-            let periods = match row.month {
-                true => &mut rows.months,
-                false => &mut rows.days,
-            };
-            let key = (
-                date(&row.day)?,
-                row.client.as_str().into(),
-                row.model.into(),
-            );
-            let time = Duration::try_from_secs_f64(row.server_seconds);
-            periods.row(key).add(&Row {
-                requests: row.requests,
-                prompt_tokens: row.prompt_tokens,
-                completion_tokens: row.completion_tokens,
-                time: time.unwrap_or_default(),
-                ..Row::default()
-            });
-        }
-        rows.last_days = LastDays::load(last_days);
-        rows.deleted.clone_from(&deleted);
-        self.stored.lock().deleted = deleted;
-        Ok(())
-    }
-
-    /// Replaces the file, if there is to be one and the usage has changed. This may take as long as the disk needs.
-    pub fn save(&self) {
-        // It has logged the error.
-        drop(self.write(&mut self.stored.lock()));
-    }
-
-    /// Says why the usage cannot be stored, until a write succeeds. A table without rows has nothing to lose.
-    pub fn write_warning(&self) -> Option<String> {
-        self.warning.lock().clone()
-    }
-
-    /// Removes the rows of deleted clients from the file, also on a full disk.
-    ///
-    /// # Errors
-    /// If the file may still have them.
-    pub fn save_deletions(&self) -> io::Result<()> {
-        let mut stored = self.stored.lock();
-        if stored.deleted == self.deleted() {
-            return Ok(());
-        }
-        self.write(&mut stored)
-    }
-
-    fn write(&self, stored: &mut Stored) -> io::Result<()> {
-        let Some(file) = &self.file else {
-            return Ok(());
-        };
-        let (mut usage, last_days, deleted) = {
-            let rows = self.rows.lock();
-            let usage = rows.list(rows.months.in_order(), rows.days.in_order());
-            (usage, rows.last_days.save(), rows.deleted.clone())
-        };
-        usage.rows.retain(|row| row.requests > 0);
-        for row in &mut usage.rows {
-            (row.running, row.queued) = (0, 0);
-        }
-        let saved = SavedUsage {
-            usage,
-            last_days,
-            deleted,
-        };
-        let text = serde_json::to_string(&saved).expect("text and finite numbers make JSON");
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&text);
-        if stored.hash == Some(hash) && file.is_file() {
-            return Ok(());
-        }
-        let replaced = text_file::replace_with(file, |file| {
-            file.write_all(text.as_bytes())?;
-            spare_space::append(file)
-        });
-        stored.hash = replaced.is_ok().then_some(hash);
-        let warning = match &replaced {
-            Err(error) if !saved.usage.rows.is_empty() => {
-                Some(text_file::write_warning("usage", file, error))
-            }
-            _ => None,
-        };
-        let earlier = std::mem::replace(&mut *self.warning.lock(), warning);
-        if let Err(error) = replaced {
-            if earlier.is_none() {
-                log::warn!("cannot keep the usage in {}: {error}", file.display());
-            }
-            if stored.deleted != saved.deleted && file.exists() {
-                spare_space::overwrite(file, text.as_bytes())?;
-            }
-        }
-        stored.deleted = saved.deleted;
-        Ok(())
     }
 }
 
@@ -459,94 +310,23 @@ impl Drop for ModelUse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use astromesh_core::deletion::tombstones::DataId;
 
-    fn table(file: Option<&Path>) -> Arc<UsageTable> {
-        Arc::new(UsageTable::open(file))
+    /// A table that goes on with `earlier`, as after a restart.
+    fn restart(earlier: &UsageTable) -> Arc<UsageTable> {
+        let table = Arc::<UsageTable>::default();
+        table.restore(earlier.saved());
+        table
     }
 
-    fn ask(table: &Arc<UsageTable>, client: &str, model: &str, tokens: u64) {
+    pub(super) fn ask(table: &Arc<UsageTable>, client: &str, model: &str, tokens: u64) {
         let mut request = table.begin(client.into(), model);
         request.begin();
         request.answered(tokens, 1);
     }
 
     #[test]
-    fn a_file_keeps_what_was_counted() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("usage.json");
-        let before = table(Some(&path));
-        ask(&before, "ana", "m", 7);
-        let _waits = before.begin("bob".into(), "m");
-        before.save();
-
-        let after = table(Some(&path));
-        ask(&after, "ana", "m", 5);
-        let used = after.read(1);
-        assert_eq!(used.since, before.read(1).since);
-        let [row] = &used.rows[..] else {
-            panic!("{used:?}")
-        };
-        assert_eq!((row.client.as_str(), row.requests), ("ana", 2));
-        assert_eq!((row.prompt_tokens, row.completion_tokens), (12, 2));
-        std::fs::write(&path, "something else").expect("it is written");
-        table(Some(&path)).save();
-        let kept = std::fs::read_to_string(&path).expect("it is there");
-        assert_eq!(kept, "something else", "somebody may want it back");
-    }
-
-    #[test]
-    fn only_a_change_or_a_failure_causes_another_write() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("usage.json");
-        let used = table(Some(&path));
-        let writes = || {
-            std::fs::write(&path, "earlier").expect("it is written");
-            used.save();
-            std::fs::read(&path).expect("it is there") != b"earlier"
-        };
-        for _ in 0..2 {
-            ask(&used, "ana", "m", 1);
-            assert_eq!([writes(), writes()], [true, false]);
-        }
-
-        std::fs::remove_file(&path).expect("it is there");
-        std::fs::create_dir(&path).expect("an obstacle");
-        used.save();
-        assert!(used.write_warning().is_some());
-        std::fs::remove_dir(&path).expect("it is empty");
-        assert_eq!([writes(), writes()], [true, false]);
-        assert_eq!(used.write_warning(), None);
-    }
-
-    #[test]
-    fn what_a_client_has_used_is_deleted_once() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("usage.json");
-        let used = table(Some(&path));
-        for client in ["ana", "ana", "ben"] {
-            ask(&used, client, "m", 1);
-        }
-        let ana = DataId::of_client(&"ana".into());
-        let tombstones = Tombstones::default().next(ana);
-        assert_eq!(used.delete(tombstones.clone()), 2);
-        ask(&used, "ana", "m", 1);
-        used.save();
-        // A node that was off hears of it again from each other one.
-        let used = table(Some(&path));
-        assert_eq!(used.delete(tombstones.clone()), 0);
-        assert_eq!(used.deleted(), tombstones);
-        let rows = used.read(1).rows;
-        let rows: Vec<_> = rows
-            .iter()
-            .map(|row| (&*row.client, row.requests))
-            .collect();
-        assert_eq!(rows, [("ana", 1), ("ben", 1)]);
-    }
-
-    #[test]
     fn present_requests_are_queued_until_a_server_gets_them() {
-        let table = table(None);
+        let table = Arc::<UsageTable>::default();
         let now = || {
             let rows = table.read(1).rows;
             rows.iter()
@@ -565,8 +345,7 @@ mod tests {
     /// A computer without a battery for its clock begins each day at any time, until it gets the time from the network.
     #[test]
     fn a_wrong_clock_deletes_nothing() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("usage.json");
+        let mut table = Arc::<UsageTable>::default();
         let day = |text: &str| text.parse::<Date>().expect("a day");
         let (first, in_the_past, in_the_future) =
             (day("2026-12-01"), day("1970-01-01"), day("2035-12-20"));
@@ -576,16 +355,14 @@ mod tests {
             request.answered(1, 1);
         };
         for number in 0..3 * i64::from(SINGLE_DAYS) {
-            let table = table(Some(&path));
+            table = restart(&table);
             let wrong = match number % 2 {
                 0 => in_the_past,
                 _ => in_the_future,
             };
             use_on(&table, wrong + number.days());
-            table.save();
             let today = first + number.days();
             use_on(&table, today);
-            table.save();
 
             let kept = (number + 1 - i64::from(SINGLE_DAYS)).max(0)..=number;
             let days: Vec<String> = kept
@@ -608,7 +385,7 @@ mod tests {
 
     #[test]
     fn a_request_counts_also_if_its_day_has_become_old() {
-        let (table, first) = (table(None), Date::constant(2026, 1, 1));
+        let (table, first) = (Arc::<UsageTable>::default(), Date::constant(2026, 1, 1));
         let mut slow = table.begin_on(first, "ana".into(), "m");
         slow.begin();
         slow.answered(1, 1);
@@ -626,9 +403,7 @@ mod tests {
 
     #[test]
     fn old_days_become_months_and_old_months_are_deleted() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("usage.json");
-        let used = table(Some(&path));
+        let used = Arc::<UsageTable>::default();
         let first: Date = "2026-01-01".parse().expect("a day");
         let last = first + (3 * 365).days();
         let mut today = first;
@@ -640,8 +415,7 @@ mod tests {
             }
             today += 1.day();
         }
-        used.save();
-        let used = table(Some(&path));
+        let used = restart(&used);
         let rows = used.read_on(last, MAX_DAYS).rows;
         let (months, days): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.month);
         assert_eq!(days.len(), 2 * KEPT_DAYS);
@@ -657,7 +431,7 @@ mod tests {
     #[test]
     fn a_full_table_keeps_the_latest_names_and_all_totals() {
         const DAILY: usize = 1_290;
-        let (table, first) = (table(None), Date::constant(2026, 1, 1));
+        let (table, first) = (Arc::<UsageTable>::default(), Date::constant(2026, 1, 1));
         // New names on each day also fill the rows of months, with the first day of February.
         let days: Vec<_> = (15..63).map(|number| first + number.days()).collect();
         for (number, day) in days.iter().enumerate() {
@@ -684,7 +458,7 @@ mod tests {
 
     #[test]
     fn names_do_not_fill_the_memory() {
-        let table = table(None);
+        let table = Arc::<UsageTable>::default();
         for number in 0..=MAX_ROWS + 1 {
             ask(&table, "ana", &number.to_string(), 1);
         }

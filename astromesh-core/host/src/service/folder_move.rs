@@ -6,9 +6,9 @@
 use super::configuration::{self, Configuration};
 use super::error::{ServiceError, failed};
 use super::home::HomeNode;
-use super::node_lock::LOCKS;
 use super::revocations::{self, KEYS, REMOVED};
-use astromesh_core::config::settings::{ServiceRecord, node_folder_name};
+use astromesh_core::config::settings::ServiceRecord;
+use astromesh_core::storage::{LOCKS, node_folder_name};
 use astromesh_core::text::text_file;
 use maia::Name;
 use maia::store::Disk;

@@ -2,13 +2,10 @@
 
 use super::error::{ServiceError, failed};
 use super::step::System;
-use astromesh_core::config::settings::STOP_REQUEST;
+use astromesh_core::storage::{LOCKS, STOP_REQUEST};
 use std::fs::{self, File, TryLockError};
 use std::path::Path;
 use std::time::Duration;
-
-/// The files in its folder that a running node has locked.
-pub(super) const LOCKS: [&str; 3] = ["lock", "batches/lock", "usage.lock"];
 
 /// A node looks for the request each second.
 const CONFIRM_SECONDS: u32 = 10;

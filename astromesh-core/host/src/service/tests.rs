@@ -1,7 +1,7 @@
 //! Installations with the plan of each system, in temporary folders and with a simulated service manager.
 
 use super::*;
-use astromesh_core::config::settings::{STOP_REQUEST, lock_folder};
+use astromesh_core::storage::{STOP_REQUEST, lock_folder};
 use maia::key::Key;
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -1,13 +1,12 @@
-//! The files in which a node keeps what it has learned: its mesh, the keys, and the identity of its machine.
+//! The files in which a node keeps what it has learned: its mesh, and the keys.
 
 use astromesh_core::config::error::ConfigError;
 use astromesh_core::config::file_edit::FileEdit;
 use astromesh_core::config::settings::{
-    Environment, Flags, MeshKey, Origin, Settings, node_folder, record_for_services,
+    Environment, Flags, MeshKey, Origin, Settings, record_for_services,
 };
 use astromesh_core::text::text_file;
-use maia::key::{Key, Keys, MachineId};
-use maia::tokio::Tls;
+use maia::key::{Key, Keys};
 use serde_json::json;
 use std::fs;
 use std::io;
@@ -31,12 +30,6 @@ const MEMBERS: &str = "members";
 /// Is there if the node has lost its mesh because its key is revoked. The settings then have a warning.
 const REMOVED: &str = "removed";
 
-/// The members that a node has had, in the folder of the node. Its first member makes the file.
-const FORMER_MEMBERS: &str = "members.json";
-
-/// The own key of a machine, in the folder of the node.
-const MACHINE_KEY: &str = "machine.key";
-
 /// The folder of this node.
 #[derive(Clone, Debug)]
 pub struct OwnFolder {
@@ -58,18 +51,6 @@ impl OwnFolder {
     /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
-    }
-
-    /// The folders of all nodes that have run here, each under its name.
-    pub fn node_folders(&self) -> Vec<PathBuf> {
-        let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
-        let of_nodes = entries.filter(|it| it.file_name().to_string_lossy().starts_with("node-"));
-        let mut folders: Vec<_> = of_nodes
-            .map(|it| it.path())
-            .filter(|it| it.is_dir())
-            .collect();
-        folders.sort();
-        folders
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -240,74 +221,6 @@ impl OwnFolder {
         text_file::replace(&self.file(REMOVED), "")?;
         text_file::replace(&self.file(MEMBERS), "")?;
         self.write_keys(&Key::generate().into())
-    }
-
-    /// Where the node keeps the machines that it has met. `None` if the mesh has no key, or the user no home folder.
-    pub fn machines_file(settings: &Settings) -> Option<PathBuf> {
-        settings.key.as_ref()?;
-        Self::node_file(settings, "machines.json")
-    }
-
-    /// Where the node keeps the members that it has had. `None` if it has no folder.
-    pub(crate) fn former_members_file(settings: &Settings) -> Option<PathBuf> {
-        Self::node_file(settings, FORMER_MEMBERS)
-    }
-
-    /// Whether the node had a member before its start, also if all have left since or its seeds have changed. A `seeds_file` proves
-    /// nothing: `--join` and operators write one for a node that has met nobody.
-    pub(crate) fn has_had_members(settings: &Settings) -> bool {
-        // A node of `--invite` or `--join` that gets another host name keeps the revocations of its former folder.
-        let home = Self::of(&settings.environment).filter(|_| is_own(settings));
-        let mut folders = home.iter().flat_map(Self::node_folders);
-        Self::former_members_file(settings).is_some_and(|file| file.exists())
-            || folders.any(|folder| folder.join(FORMER_MEMBERS).exists())
-    }
-
-    /// The path of a file that belongs to this node alone. `None` if it has no folder.
-    pub fn node_file(settings: &Settings, name: &str) -> Option<PathBuf> {
-        let folder = Self::of(&settings.environment)?;
-        Some(
-            node_folder(folder.path(), &settings.node_name)
-                .ok()?
-                .join(name),
-        )
-    }
-
-    /// Where the own key of the machine is.
-    fn machine_file(settings: &Settings) -> io::Result<PathBuf> {
-        let folder = Self::of(&settings.environment);
-        let folder = folder.ok_or_else(|| io::Error::other("there is no home folder"))?;
-        Ok(node_folder(folder.path(), &settings.node_name)?.join(MACHINE_KEY))
-    }
-
-    /// Returns the identity of this machine. Other nodes can call exactly this machine from now on.
-    pub fn identify(settings: &Settings, tls: &Tls) -> MachineId {
-        let key = Self::machine_key(settings);
-        tls.set_machine_key(&key);
-        key.machine_id()
-    }
-
-    /// Has the machine get another key.
-    pub fn remove_machine_key(settings: &Settings) {
-        drop(Self::machine_file(settings).and_then(fs::remove_file));
-    }
-
-    /// The own key of the machine of this node. If it cannot be stored, the machine has another one after the next start.
-    pub fn machine_key(settings: &Settings) -> Key {
-        let path = Self::machine_file(settings);
-        let stored = path
-            .as_ref()
-            .ok()
-            .and_then(|path| text_file::read(path).ok());
-        if let Some(key) = stored.and_then(|text| text.trim().parse().ok()) {
-            return key;
-        }
-        let key = Key::generate();
-        let written = path.and_then(|path| text_file::replace(&path, &key.expose()));
-        if let Err(error) = written {
-            log::debug!(target: LOG, "the identity of this machine is new at each start: {error}");
-        }
-        key
     }
 }
 

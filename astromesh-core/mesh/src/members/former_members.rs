@@ -4,26 +4,24 @@
 //! node. A member that returns at another address loses its old one. If the operator has set a `seeds_file`, the addresses are also in that file, and it decides at the next start.
 
 use crate::members::namesakes::has_returned;
-use crate::{LOG, Membership, OwnFolder};
+use crate::{Membership, is_own};
 use astromesh_core::config::settings::{MeshSettings, Settings};
-use astromesh_core::text::text_file;
-use log::Level;
+use astromesh_core::storage::{NodeFolder, State, StateFile, node_folders};
 use maia::key::Keys;
 use maia::view::{Member, Status, View};
 use maia::{FormerMember, Name, NodeId, Url};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
+
+/// The file in the folder of the node. The first member makes it.
+const FILE: &str = "members.json";
 
 /// The shortest time between two updates of the files. It is short, because the node may be killed right after a member has joined.
 const INTERVAL: Duration = Duration::from_millis(100);
-
-/// The pause after a write that has failed.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The most addresses in a list.
 const MAX_ADDRESSES: usize = 64;
@@ -34,8 +32,9 @@ pub(crate) struct FormerMembers {
     stored: Mutex<Stored>,
     /// How long a member that is off stays in the list. `None`: until the list is full.
     retention: Option<Duration>,
-    /// The protocol changes `stored`, and must not wait for a disk. So the files have a lock of their own.
-    files: Mutex<Files>,
+    file: StateFile<Stored>,
+    seeds_file: StateFile<Addresses>,
+    has_had_members: bool,
 }
 
 /// The content of the file in the folder of the node.
@@ -72,26 +71,30 @@ struct Entry {
     seen: Instant,
 }
 
+/// The content of the `seeds_file`.
 #[derive(Debug)]
-struct Files {
-    own: Option<File>,
-    seeds: Option<File>,
-}
+struct Addresses(String);
 
-#[derive(Debug)]
-struct File {
-    path: PathBuf,
-    /// The text that needs no write, if there is one.
-    written: Option<String>,
-    is_failing: bool,
+impl State for Addresses {
+    fn parse(text: &str) -> Result<Self, String> {
+        Ok(Self(text.to_owned()))
+    }
+
+    fn to_text(&self) -> String {
+        self.0.clone()
+    }
 }
 
 impl FormerMembers {
-    /// Reads the members from before the start. A file that cannot be read counts as empty.
-    pub(crate) fn load(settings: &Settings, mesh: &MeshSettings) -> Self {
-        let path = OwnFolder::former_members_file(settings);
-        let text = path.as_deref().and_then(|path| text_file::read(path).ok());
-        let last: Option<Stored> = text.and_then(|text| serde_json::from_str(&text).ok());
+    /// Reads the members from before the start.
+    pub(crate) fn load(settings: &Settings, mesh: &MeshSettings, folder: &NodeFolder) -> Self {
+        let (file, last) = folder.state_file::<Stored>(FILE, "the former members");
+        // A node of `--invite` or `--join` with a new folder has the revocations of the other folders.
+        let parent = folder.path().and_then(Path::parent);
+        let others = parent.filter(|_| is_own(settings)).map(node_folders);
+        let has_had_members =
+            !last.is_missing() || others.iter().flatten().any(|it| it.join(FILE).exists());
+        let last = last.ok();
         // The key stays the same with another port.
         let former_keys = last.iter().flat_map(|it| it.former_keys.clone()).collect();
         let last = last.filter(|last| last.port == settings.api.port);
@@ -108,10 +111,12 @@ impl FormerMembers {
             stored.members = last.members;
         }
         stored.members.truncate(MAX_ADDRESSES);
-        let files = Files {
-            own: path.map(|path| File::new(path, stored.json())),
-            seeds: (mesh.seeds_file.clone()).map(|path| File::new(path, stored.addresses())),
-        };
+        let seeds_file = mesh.seeds_file.as_deref();
+        let seeds_file = seeds_file.map_or_else(StateFile::default, |path| {
+            folder.operator_file(path, "the addresses of the members")
+        });
+        file.assume(&stored);
+        seeds_file.assume(&stored.addresses());
         // Releases until 0.1.9 stored no ids. A node that has had no member since it left still has that key.
         if stored.former_keys.is_empty()
             && stored.members.is_empty()
@@ -122,8 +127,16 @@ impl FormerMembers {
         Self {
             stored: Mutex::new(stored),
             retention: (mesh.seeds_file.is_none()).then_some(mesh.config.limits.remember_for),
-            files: Mutex::new(files),
+            file,
+            seeds_file,
+            has_had_members,
         }
+    }
+
+    /// Whether the node had a member before its start, also if all have left since or its seeds have changed. A `seeds_file` proves
+    /// nothing: `--join` and operators write one for a node that has met nobody.
+    pub(crate) fn has_had_members(&self) -> bool {
+        self.has_had_members
     }
 
     /// The members to call.
@@ -152,32 +165,10 @@ impl FormerMembers {
         stored.members.retain(|entry| entry.url != url.as_str());
     }
 
-    /// Writes the files that are out of date. False if that has failed.
-    async fn write(self: &Arc<Self>) -> bool {
-        let this = Arc::clone(self);
-        let write = move || {
-            let mut files = this.files.lock();
-            let (json, addresses) = this.texts();
-            // A node works without a folder, and says so elsewhere.
-            let own = (files.own.as_mut()).is_none_or(|file| file.write(json, Level::Debug));
-            let seeds =
-                (files.seeds.as_mut()).is_none_or(|file| file.write(addresses, Level::Warn));
-            own && seeds
-        };
-        self.is_written() || spawn_blocking(write).await.unwrap_or(false)
-    }
-
-    fn is_written(&self) -> bool {
-        let (json, addresses) = self.texts();
-        let has =
-            |file: &Option<File>, text| file.as_ref().is_none_or(|it| it.written == Some(text));
-        let files = self.files.try_lock();
-        files.is_some_and(|files| has(&files.own, json) && has(&files.seeds, addresses))
-    }
-
-    fn texts(&self) -> (String, String) {
-        let stored = self.stored.lock();
-        (stored.json(), stored.addresses())
+    /// Has the files written that are out of date.
+    fn store(&self, stored: &Stored) {
+        self.file.set(stored);
+        self.seeds_file.set(&stored.addresses());
     }
 }
 
@@ -253,14 +244,9 @@ impl Stored {
         }
     }
 
-    fn json(&self) -> String {
-        serde_json::to_string(self).expect("texts and numbers always make JSON")
-    }
-
-    /// The content of the `seeds_file`.
-    fn addresses(&self) -> String {
+    fn addresses(&self) -> Addresses {
         let urls: Vec<&str> = self.members.iter().map(|entry| &*entry.url).collect();
-        urls.join("\n")
+        Addresses(urls.join("\n"))
     }
 }
 
@@ -284,49 +270,12 @@ impl Entry {
     }
 }
 
-impl File {
-    fn new(path: PathBuf, written: String) -> Self {
-        Self {
-            path,
-            written: Some(written),
-            is_failing: false,
-        }
-    }
-
-    /// Writes `text` unless the file has it. The first of several failures is logged with `level`.
-    fn write(&mut self, text: String, level: Level) -> bool {
-        if self.written.as_ref() == Some(&text) {
-            return true;
-        }
-        let result = text_file::replace(&self.path, &text);
-        match &result {
-            Ok(()) => self.written = Some(text),
-            Err(_) if self.is_failing => {}
-            Err(error) => {
-                let path = self.path.display();
-                let advice = if text.is_empty() {
-                    "delete the file before this node joins another mesh"
-                } else {
-                    "trying again"
-                };
-                log::log!(target: LOG, level, "cannot keep the addresses of the members in {path}: {error}; {advice}");
-            }
-        }
-        self.is_failing = result.is_err();
-        result.is_ok()
-    }
-}
-
 impl Membership {
     /// Keeps the members in the folder of this node, and in its `seeds_file`. Runs until it is dropped.
     pub async fn keep_former_members(self: Arc<Self>) {
         let mut updates = self.updates();
         loop {
             self.update_former_members();
-            if !self.former.write().await {
-                sleep(RETRY_INTERVAL).await;
-                continue;
-            }
             sleep(INTERVAL).await;
             if updates.changed().await.is_err() {
                 return;
@@ -341,6 +290,7 @@ impl Membership {
         if !view.left {
             stored.update(&view, self.former.retention, |id| self.namesakes(id));
         }
+        self.former.store(&stored);
     }
 
     /// Sets the members aside, after this node has left the mesh for good. With the addresses of the old mesh and the seeds of a new one,
@@ -357,12 +307,15 @@ impl Membership {
                 stored.left_behind = std::mem::take(&mut stored.members);
                 stored.former_keys = key_ids(keys);
             }
-        }
-        if let Some(file) = &mut self.former.files.lock().seeds {
+            self.former.file.set(&stored);
             // It may have addresses that were never in the list, because they are configured seeds too.
-            file.written = None;
+            self.former.seeds_file.rewrite(&stored.addresses());
         }
-        self.former.write().await;
+        // The errors are logged, and the writes are repeated.
+        drop(tokio::join!(
+            self.former.file.flush(),
+            self.former.seeds_file.flush()
+        ));
     }
 
     /// Whether this node has left its mesh for good, and is not merely shutting down.
@@ -377,6 +330,7 @@ impl Membership {
         let members = std::mem::take(&mut stored.left_behind);
         stored.add_absent(members);
         stored.former_keys.clear();
+        self.former.store(&stored);
     }
 
     /// Whether one of `keys` belongs to the mesh that this node has left.

@@ -1,11 +1,13 @@
 //! The identity of this node, and how it presents itself to other nodes.
 
 use crate::OwnFolder;
+use crate::members::machine_key::MachineKey;
 use astromesh_core::api::CLIENT_HEADER;
-use astromesh_core::config::settings::{MeshKey, Settings, node_folder};
+use astromesh_core::config::settings::{MeshKey, Settings};
 use astromesh_core::http::response::header_text;
 use astromesh_core::identity::client_name::{DockerHost, MachineClients};
 use astromesh_core::random;
+use astromesh_core::storage::NodeFolder;
 use astromesh_core::ticker::Ticker;
 use astromesh_telemetry::metrics::Metrics;
 use hyper::header::{HeaderName, HeaderValue};
@@ -30,6 +32,10 @@ pub struct LocalNode {
     pub address: SocketAddr,
     /// The URL of that address.
     pub url: Url,
+    /// Where it stores its data.
+    pub folder: Arc<NodeFolder>,
+    /// The identity of its machine.
+    pub machine_key: MachineKey,
     /// The machine that runs its container.
     pub docker_host: DockerHost,
     /// The keys of the mesh, which can change. `None` if there is none.
@@ -49,11 +55,15 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    /// The node with these settings, which listens at `address`.
+    /// The node with these settings and this folder, which listens at `address`.
     ///
     /// # Errors
     /// Never: a UUID is a valid id.
-    pub fn new(settings: Settings, address: SocketAddr) -> Result<Self, Invalid> {
+    pub fn new(
+        settings: Settings,
+        folder: Arc<NodeFolder>,
+        address: SocketAddr,
+    ) -> Result<Self, Invalid> {
         let ip = match address.ip() {
             ip if !ip.is_unspecified() => ip,
             IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
@@ -70,10 +80,7 @@ impl LocalNode {
         if let (Some(tls), Some(folder)) = (&tls, OwnFolder::of(&settings.environment)) {
             tls.set_revoked(&folder.revoked());
         }
-        let docker_host = DockerHost::find(address.ip(), || {
-            let own = OwnFolder::of(&settings.environment)?;
-            node_folder(own.path(), &settings.node_name).ok()
-        });
+        let docker_host = DockerHost::find(address.ip(), &folder);
         let metrics = Metrics::default();
         metrics.count_configuration_load(true);
         let id = NodeId::new(&random::uuid().to_string())?;
@@ -85,6 +92,8 @@ impl LocalNode {
             name_value: header_text(settings.node_name.as_str()),
             address,
             url: Url::from_parts(Host::Ip(ip), address.port()),
+            machine_key: MachineKey::open(&folder),
+            folder,
             docker_host,
             tls,
             loads: Arc::default(),

@@ -6,15 +6,16 @@ use crate::events::unix_seconds;
 use crate::members::announced::{CARDS, asleep_since, drain_status};
 use crate::members::departures::is_forgotten;
 use astromesh_core::api::NodeServers;
-use astromesh_core::text::text_file;
+use astromesh_core::storage::{NodeFolder, StateFile};
 use maia::NodeId;
 use maia::view::{Member, View};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+
+const FILE: &str = "machines.json";
 
 /// The most machines that it remembers.
 const MAX_MACHINES: usize = 256;
@@ -29,7 +30,7 @@ const SAVED_WITHIN: u64 = 60 * 60;
 #[derive(Debug, Default)]
 pub struct KnownMachines {
     known: Mutex<BTreeMap<String, KnownMachine>>,
-    file: Option<PathBuf>,
+    file: StateFile<BTreeMap<String, KnownMachine>>,
 }
 
 /// The times are unix seconds.
@@ -88,14 +89,11 @@ fn now() -> u64 {
 }
 
 impl KnownMachines {
-    /// Those in a file, which is kept current. Without one, they are forgotten when the node ends.
-    pub fn load(file: Option<PathBuf>) -> Self {
-        let text = file.as_deref().and_then(|file| text_file::read(file).ok());
-        let known = text.and_then(|text| serde_json::from_str(&text).ok());
-        Self {
-            known: Mutex::new(known.unwrap_or_default()),
-            file,
-        }
+    /// Those in the folder of the node, which is kept current.
+    pub(crate) fn load(folder: &NodeFolder) -> Self {
+        let (file, stored) = folder.state_file(FILE, "the known machines");
+        let known = Mutex::new(stored.ok().unwrap_or_default());
+        Self { known, file }
     }
 
     /// Stores which machines are in the mesh, and which are asleep. `servers` returns the last list of model servers of a node.
@@ -174,17 +172,7 @@ impl KnownMachines {
             oldest.and_then(|id| known.remove(&id));
         }
         if has_changed {
-            self.save(&known);
-        }
-    }
-
-    fn save(&self, known: &BTreeMap<String, KnownMachine>) {
-        let Some(file) = &self.file else {
-            return;
-        };
-        let text = serde_json::to_string(known).expect("texts and numbers always make JSON");
-        if let Err(error) = text_file::replace(file, &text) {
-            log::debug!("cannot store the machines in {}: {error}", file.display());
+            self.file.set(&known);
         }
     }
 
@@ -217,7 +205,7 @@ impl KnownMachines {
         })?;
         machine.asleep = None;
         let name = machine.name.clone();
-        self.save(&known);
+        self.file.set(&known);
         Some(name)
     }
 
@@ -225,7 +213,7 @@ impl KnownMachines {
     pub fn forget(&self, ids: &[String]) {
         let mut known = self.known.lock();
         known.retain(|id, _| !ids.contains(id));
-        self.save(&known);
+        self.file.set(&known);
     }
 }
 

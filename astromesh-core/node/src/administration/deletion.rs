@@ -30,7 +30,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
@@ -243,18 +242,11 @@ async fn delete_here(app: &App, wanted: DeletionRequest) -> NodeDeletion {
     let batches = delete_batches(app, client.as_ref(), tombstones.clone()).await;
     app.requests.delete(tombstones.clone());
     let requests = app.models.usage.delete(tombstones);
-    let usage = Arc::clone(&app.models.usage);
-    let saved = spawn_blocking(move || usage.save_deletions()).await;
-    let saved = saved.expect("writing a file does not panic");
+    let saved = app.usage_file.save_deletions().await;
     if !is_for_session {
-        let troubles = [
-            ("usage file", saved.as_ref().err()),
-            ("batches", batches.as_ref().err()),
-        ];
-        let trouble = troubles
-            .into_iter()
-            .find_map(|(what, error)| Some(format!("cannot delete from its {what}: {}", error?)));
-        deletion.trouble = deletion.trouble.or(trouble);
+        let of_batches = batches.as_ref().err();
+        let of_batches = of_batches.map(|error| format!("cannot delete from its batches: {error}"));
+        deletion.trouble = deletion.trouble.or(saved.err()).or(of_batches);
     }
     let batches = batches.unwrap_or_default();
     let deletion = NodeDeletion {

@@ -1,6 +1,5 @@
 //! Calls that change this node. Only administrators may send them: members if there is a key, otherwise programs on its machine.
 
-use crate::administration::stored_drain::StoredDrain;
 use crate::api::call::{Call, HandlerResult};
 use crate::joining::leave_and_join;
 use crate::power::free_machine::free_machine;
@@ -43,17 +42,18 @@ pub(crate) async fn drain(call: Call<'_>) -> HandlerResult {
         )
     };
     if !drain && !now {
-        StoredDrain::remove(&app.settings).map_err(|cause| failed("stays drained", cause))?;
+        let removed = app.stored_drain.remove().await;
+        removed.map_err(|cause| failed("stays drained", cause))?;
     }
     leave_and_join::set_drained(app, mesh, drain.then_some(&*reason)).await?;
     if drain && persist {
-        let stored = StoredDrain::write(&app.settings, &reason);
-        stored.map_err(|cause| failed("is drained only until its next restart", cause))?;
+        let stored = app.stored_drain.write(&reason).await;
+        stored.map_err(|cause| failed("is drained, but a restart may end that", cause))?;
     }
     if drain && now {
         free_machine(app, &reason).await;
     }
-    let persist = StoredDrain::read(&app.settings).is_some();
+    let persist = app.stored_drain.exists();
     let drained = Drained {
         name: app.name().to_owned(),
         drain: drain || persist,

@@ -4,8 +4,9 @@
 //! or nobody could delete the list.
 
 use astromesh_core::api::Revocations;
-use astromesh_core::config::settings::{Settings, node_folder, node_folder_name};
+use astromesh_core::config::settings::Settings;
 use astromesh_core::http::chain;
+use astromesh_core::storage::{node_folder_name, node_folders};
 use astromesh_core::text::text_file;
 use astromesh_mesh::{OwnFolder, is_own};
 use serde_json::json;
@@ -16,7 +17,7 @@ pub(crate) fn inherit_revocations(settings: &Settings) {
     let Some(folder) = OwnFolder::of(&settings.environment).filter(|_| is_own(settings)) else {
         return;
     };
-    let (others, name) = (folder.node_folders(), &settings.node_name);
+    let (others, name) = (node_folders(folder.path()), &settings.node_name);
     let own = folder.path().join(node_folder_name(name));
     if own.exists() || others.is_empty() {
         return;
@@ -47,8 +48,8 @@ pub(crate) fn inherit_revocations(settings: &Settings) {
         return;
     }
     let file = own.join(Revocations::FILE);
-    let written = node_folder(folder.path(), name)
-        .and_then(|_| text_file::replace(&file, &json!(revoked).to_string()));
+    let written = std::fs::create_dir(&own)
+        .and_then(|()| text_file::replace(&file, &json!(revoked).to_string()));
     if let Err(error) = written {
         warn_of_loss(&format!("cannot write {}: {error}", file.display()));
     }

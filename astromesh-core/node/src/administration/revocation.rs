@@ -3,7 +3,6 @@
 use crate::administration::exchange::{
     CATCH_UP_TIMEOUT, Exchange, NOT_IN_MESH, SharedList, TIMEOUT, differing, publish,
 };
-use crate::administration::revocation_file::RevocationFile;
 use crate::api::call::{Call, HandlerResult, conflict, parse};
 use crate::app::App;
 use astromesh_core::api::{
@@ -12,6 +11,7 @@ use astromesh_core::api::{
 use astromesh_core::clock;
 use astromesh_core::http::response::{Response, error_response, json};
 use astromesh_core::list_hash::ListHash;
+use astromesh_core::storage::StateFile;
 use astromesh_core::text::excerpt;
 use astromesh_core::text::words::by_number;
 use astromesh_mesh::NodeContext;
@@ -34,8 +34,12 @@ const HASH: &str = "revoked";
 const MAX_BYTES: usize = 8 * 1_024 * 1_024;
 
 /// Gives `access` the stored revocations, and publishes their hash: the first member that reaches this node must see it.
-pub(crate) fn open(context: &NodeContext, access: &AccessRules) -> RevocationFile {
-    let (file, stored) = RevocationFile::open(&context.settings);
+pub(crate) fn open(context: &NodeContext, access: &AccessRules) -> StateFile<Revocations> {
+    if !context.settings.requires_key() {
+        return StateFile::default();
+    }
+    let (file, stored) = (context.folder).state_file(Revocations::FILE, "the revoked clients");
+    let stored: Revocations = stored.ok().unwrap_or_default();
     if let Some(mesh) = context.mesh.as_ref().filter(|_| !stored.is_empty()) {
         publish(mesh, HASH, &stored.hash());
     }
@@ -246,10 +250,10 @@ async fn add(app: &App, more: Revocations) -> NodeRevocation {
         };
         log::info!("the tokens of the client {} are {state}", excerpt(client));
     }
-    let stored = app
-        .revocation_file
-        .store(|| app.access.revocations().clone())
-        .await;
+    if !new.is_empty() {
+        app.revocation_file.set(&app.access.revocations());
+    }
+    let stored = app.revocation_file.flush().await;
     let trouble = match stored {
         _ if app.settings.api.open => {
             Some("accepts clients without a token (ASTROMESH_OPEN)".to_owned())
@@ -296,10 +300,6 @@ pub(crate) async fn follow(app: Arc<App>) {
     let mut exchange = Exchange::new(OwnRevocations(&app), mesh);
     loop {
         exchange.round().await;
-        if app.revocation_file.warning().is_some() {
-            // The disk may have room again.
-            add(&app, Revocations::default()).await;
-        }
         exchange.wait().await;
     }
 }

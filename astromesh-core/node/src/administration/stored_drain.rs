@@ -1,38 +1,60 @@
 //! A drain that outlasts restarts, in a file in the folder of the node.
 
-use astromesh_core::config::settings::Settings;
-use astromesh_core::text::text_file;
+use astromesh_core::storage::{NodeFolder, StateFile, Stored};
 use astromesh_mesh::events::unix_seconds;
-use astromesh_mesh::{NodeContext, OwnFolder, Phase};
-use maia::store::Disk;
+use astromesh_mesh::{NodeContext, Phase};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "drain.json";
 
-/// What the file has.
-#[derive(Debug, Default, Deserialize, Serialize)]
+/// The drain in the folder of this node, if there is one.
 pub(crate) struct StoredDrain {
+    drain: Mutex<Option<Drain>>,
+    file: StateFile<Drain>,
+}
+
+/// What the file has.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Drain {
     reason: String,
     /// In Unix seconds.
     since: u64,
 }
 
-impl StoredDrain {
-    /// The drain in the folder, if there is one. A damaged file still keeps requests away.
-    pub(crate) fn read(settings: &Settings) -> Option<Self> {
-        let file = OwnFolder::node_file(settings, FILE).filter(|file| file.exists())?;
-        let stored = text_file::read(&file)
-            .ok()
-            .and_then(|text| serde_json::from_str(&text).ok());
-        Some(stored.unwrap_or_else(|| Self {
-            reason: format!("its {FILE} cannot be read"),
+impl Drain {
+    fn now(reason: &str) -> Self {
+        Self {
+            reason: reason.to_owned(),
             since: unix_seconds() as u64,
-        }))
+        }
+    }
+}
+
+impl StoredDrain {
+    /// Reads the file. A damaged one still keeps requests away.
+    pub(crate) fn open(folder: &NodeFolder) -> Self {
+        let (file, stored) = folder.state_file(FILE, "its drain");
+        let drain = match stored {
+            Stored::Missing => None,
+            Stored::Whole(drain) => Some(drain),
+            Stored::Damaged => {
+                let drain = Drain::now(&format!("its {FILE} cannot be read"));
+                file.set(&drain);
+                Some(drain)
+            }
+        };
+        let drain = Mutex::new(drain);
+        Self { drain, file }
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.drain.lock().is_some()
     }
 
     /// Drains the node if its folder says so, and returns whether it does.
-    pub(crate) fn resume(context: &NodeContext) -> bool {
-        let (Some(mesh), Some(drain)) = (&context.mesh, Self::read(&context.settings)) else {
+    pub(crate) fn resume(&self, context: &NodeContext) -> bool {
+        let (Some(mesh), Some(drain)) = (&context.mesh, self.drain.lock().clone()) else {
             return false;
         };
         // Somebody may have written a reason that is not valid into the file.
@@ -48,28 +70,36 @@ impl StoredDrain {
     /// Stores a drain that begins now.
     ///
     /// # Errors
-    /// Says why it will end with a restart.
-    pub(crate) fn write(settings: &Settings, reason: &str) -> Result<(), String> {
-        let file = OwnFolder::node_file(settings, FILE).ok_or("it has no folder")?;
-        let drain = Self {
-            reason: reason.to_owned(),
-            since: unix_seconds() as u64,
-        };
-        let text = serde_json::to_string(&drain).expect("text and numbers always make JSON");
-        text_file::replace(&file, &text)
-            .map_err(|error| format!("cannot write {}: {error}", file.display()))
+    /// Says why a restart may end it.
+    pub(crate) async fn write(&self, reason: &str) -> Result<(), String> {
+        self.change(Some(Drain::now(reason)));
+        self.file.flush().await
     }
 
     /// Removes the drain from the folder, if there is one.
     ///
     /// # Errors
     /// Says why it is still there.
-    pub(crate) fn remove(settings: &Settings) -> Result<(), String> {
-        let Some(file) = OwnFolder::node_file(settings, FILE).filter(|file| file.exists()) else {
+    pub(crate) async fn remove(&self) -> Result<(), String> {
+        if !self.exists() {
             return Ok(());
-        };
-        let disk = Disk::default();
-        let removed = disk.remove(&file).and_then(|_| disk.sync_folder_of(&file));
-        removed.map_err(|error| format!("cannot remove {}: {error}", file.display()))
+        }
+        let earlier = self.change(None);
+        let removed = self.file.flush().await;
+        if removed.is_err() {
+            // The operator is told that the node stays drained, so no later attempt may remove the file.
+            self.change(earlier);
+        }
+        removed
+    }
+
+    /// Returns the earlier drain.
+    fn change(&self, new: Option<Drain>) -> Option<Drain> {
+        let mut drain = self.drain.lock();
+        match &new {
+            Some(new) => self.file.set(new),
+            None => self.file.remove(),
+        }
+        std::mem::replace(&mut drain, new)
     }
 }

@@ -5,10 +5,9 @@ use crate::api::models;
 use crate::app::App;
 use astromesh_batches::{BackgroundRun, Batches, RunOptions, RunRequest};
 use astromesh_core::api::BatchStatus;
-use astromesh_core::config::settings::node_folder;
 use astromesh_core::http::response::{Response, common_error, error_response, json};
 use astromesh_core::identity::client_name::ClientName;
-use astromesh_mesh::{NodeContext, OwnFolder};
+use astromesh_mesh::NodeContext;
 use astromesh_models::{Models, Sender};
 use astromesh_router::RequestOrigin;
 use astromesh_router::Router;
@@ -35,9 +34,7 @@ pub(crate) async fn open(
     models: Arc<Models>,
 ) -> Option<Arc<Batches>> {
     let opened = spawn_blocking(move || {
-        let settings = &context.settings;
-        let folder = OwnFolder::of(&settings.environment)?;
-        let folder = node_folder(folder.path(), &settings.node_name).ok()?;
+        let folder = context.folder.path().filter(|it| it.is_dir())?.to_owned();
         let batches = Batches::open(Disk::default(), &folder, machine, context, router, models);
         Some(Arc::new(batches))
     });

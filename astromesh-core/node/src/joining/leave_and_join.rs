@@ -1,6 +1,5 @@
 //! Leaves the mesh without losing a request, and joins it again.
 
-use crate::administration::stored_drain::StoredDrain;
 use crate::api::batches;
 use crate::api::call::{Call, HandlerResult, parse};
 use crate::app::App;
@@ -200,7 +199,7 @@ pub(crate) async fn set_drained(
 
 /// Ends a drain, unless it is stored in the folder.
 fn accept_requests(app: &App, mesh: &Membership) {
-    if StoredDrain::resume(&app.context) {
+    if app.stored_drain.resume(&app.context) {
         return;
     }
     mesh.undrain();

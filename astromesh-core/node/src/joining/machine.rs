@@ -3,8 +3,8 @@
 use crate::app::App;
 use astromesh_batches::REPLICA_ID;
 use astromesh_core::identity::client_name::MachineClient;
+use astromesh_mesh::Membership;
 use astromesh_mesh::sleep::known_machines::is_alive;
-use astromesh_mesh::{Membership, OwnFolder};
 use maia::view::{Member, View};
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,8 +99,7 @@ fn keeps_name(other: &Member, me: &Member, own: &MachineClient) -> bool {
 
 fn replace_key(app: &App, mesh: &Membership) {
     log::info!(target: LOG, "another machine has a copy of this one's identity: this one gets another");
-    OwnFolder::remove_machine_key(&app.settings);
-    let key = OwnFolder::machine_key(&app.settings);
+    let key = app.context.node.machine_key.replace();
     if let Some(tls) = &app.context.node.tls {
         tls.set_machine_key(&key);
         mesh.announce_machine(key.machine_id());

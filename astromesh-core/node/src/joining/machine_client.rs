@@ -2,21 +2,17 @@
 //! [`astromesh_core::identity::client_name`].
 
 use astromesh_core::clock;
-use astromesh_core::config::settings::node_folder;
 use astromesh_core::identity::client_name::{
     ClientName, DockerHost, MachineClient, MachineTag, NameClaim,
 };
-use astromesh_core::text::text_file;
-use astromesh_mesh::{LocalNode, Membership, OwnFolder};
+use astromesh_core::storage::{StateFile, Stored};
+use astromesh_mesh::{LocalNode, Membership};
 use maia::key::MachineId;
 use maia::{Command, Metadata, Name};
 use parking_lot::Mutex;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// The log target. Operators' filters name it, so it does not follow the module path.
-const LOG: &str = "astromeshd::machine";
 
 /// The file with the [`NameClaim`], in the folder of the node.
 const FILE: &str = "client.json";
@@ -26,7 +22,7 @@ const FILE: &str = "client.json";
 pub(crate) struct OwnClient {
     node: Name,
     client: Mutex<MachineClient>,
-    file: Option<PathBuf>,
+    file: StateFile<NameClaim>,
     mesh: Option<Arc<Membership>>,
 }
 
@@ -43,9 +39,11 @@ impl OwnClient {
         {
             mesh.node.tell(Command::UpdateMetadata(metadata));
         }
-        let folder = OwnFolder::of(&settings.environment);
-        let folder = folder.and_then(|it| node_folder(it.path(), &settings.node_name).ok());
-        let claim = folder.as_deref().and_then(stored_claim);
+        let (file, stored) = (node.folder).state_file(FILE, "the client name of this machine");
+        let claim = match stored {
+            Stored::Whole(claim) => Some(claim),
+            Stored::Missing | Stored::Damaged => node.folder.path().and_then(earliest_claim),
+        };
         let client = MachineClient {
             tag: MachineTag::of(machine),
             claim: claim.unwrap_or(NameClaim::Unused),
@@ -54,7 +52,7 @@ impl OwnClient {
         let own = Self {
             node: settings.node_name.clone(),
             client: Mutex::new(client.clone()),
-            file: folder.map(|folder| folder.join(FILE)),
+            file,
             mesh,
         };
         own.publish(&client);
@@ -91,15 +89,9 @@ impl OwnClient {
         self.publish(&client);
     }
 
-    /// Stores the claim, and tells the other nodes. It changes at most twice for a key, so this may block.
+    /// Stores the claim, and tells the other nodes.
     fn publish(&self, client: &MachineClient) {
-        let text = serde_json::to_string(&client.claim).expect("a name or a number makes JSON");
-        if let Some(file) = self.file.as_deref()
-            && !text_file::read(file).is_ok_and(|stored| stored == text)
-            && let Err(error) = text_file::replace(file, &text)
-        {
-            log::debug!(target: LOG, "cannot store the client name of this machine: {error}");
-        }
+        self.file.set(&client.claim);
         if let Some(mesh) = &self.mesh
             && let Ok(metadata) = Metadata::new([(MachineClient::METADATA, &*client.to_string())])
         {
@@ -109,10 +101,7 @@ impl OwnClient {
 }
 
 /// Earlier releases stored no claim. A machine that ran one of them may have used its name since it got its key.
-fn stored_claim(folder: &Path) -> Option<NameClaim> {
-    if let Ok(text) = text_file::read(&folder.join(FILE)) {
-        return serde_json::from_str(&text).ok();
-    }
+fn earliest_claim(folder: &Path) -> Option<NameClaim> {
     let key = std::fs::metadata(folder.join("machine.key")).ok()?;
     let since = NameClaim::Since(since_1970(key.modified().ok()?).as_secs());
     folder.join("batches").exists().then_some(since)

@@ -15,13 +15,9 @@ use maia::View;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// How often the file is replaced.
 const INTERVAL: Duration = Duration::from_secs(60);
-
-/// The same after a failed write, so that the warning ends soon after its cause.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long people wait for other nodes.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -120,9 +116,7 @@ fn own(app: &App, days: u32) -> NodeUsage {
 /// Keeps the file up to date. Runs until it is dropped.
 pub(crate) async fn keep(app: Arc<App>) {
     loop {
-        let has_failed = app.models.usage.write_warning().is_some();
-        let period = if has_failed { RETRY_INTERVAL } else { INTERVAL };
-        app.context.node.ticker.tick(period).await;
+        app.context.node.ticker.tick(INTERVAL).await;
         save(&app).await;
     }
 }
@@ -132,7 +126,5 @@ pub(crate) async fn save(app: &App) {
     if let Some(view) = app.view() {
         remember_nodes(app, &view);
     }
-    let usage = Arc::clone(&app.models.usage);
-    let saved = spawn_blocking(move || usage.save()).await;
-    saved.expect("writing a file does not panic");
+    app.usage_file.save().await;
 }

@@ -6,8 +6,8 @@ use crate::app::App;
 pub(crate) fn all(app: &App) -> Vec<String> {
     let mut all = app.settings.system_warnings.clone();
     all.extend(storage(app));
+    all.extend(app.context.folder.problems().read_warnings());
     all.extend(app.sleep_warning.load().as_deref().cloned());
-    all.extend(app.revocation_file.warning());
     all.extend(https_advice(app));
     all.extend(app.warnings.load().iter().cloned());
     all.extend(app.agents.hosted.registry().warnings());
@@ -23,12 +23,9 @@ fn storage(app: &App) -> Vec<String> {
     if let Some(problem) = unopened {
         return vec![problem];
     }
-    let warnings = [
-        app.batches.as_ref().and_then(|it| it.write_warning()),
-        app.agents.write_warning(),
-        app.models.usage.write_warning(),
-    ];
-    warnings.into_iter().flatten().collect()
+    let mut warnings = app.context.folder.problems().write_warnings();
+    warnings.extend(app.batches.as_ref().and_then(|it| it.write_warning()));
+    warnings
 }
 
 /// Names the variable that may explain why a provider cannot be reached by HTTPS. Many machines have a proxy for other programs, so

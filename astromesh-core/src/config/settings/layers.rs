@@ -124,14 +124,14 @@ impl Environment {
     }
 
     /// The path of a file in the folder where a service of systemd keeps its data.
-    pub(super) fn state_file(&self, name: &str) -> Option<PathBuf> {
+    pub(crate) fn state_file(&self, name: &str) -> Option<PathBuf> {
         let folders = self.get("STATE_DIRECTORY")?;
         let first = folders.split(':').next()?;
         Some(Path::new(first).join(name))
     }
 
     /// The path of a file in the node's own folder, if its configuration is there.
-    pub(super) fn beside_own_file(&self, origin: &Origin, name: &str) -> Option<PathBuf> {
+    pub(crate) fn beside_own_file(&self, origin: &Origin, name: &str) -> Option<PathBuf> {
         let own_file = self.own_file.as_ref()?;
         let is_own = matches!(origin, Origin::File(path) if path == own_file);
         is_own.then(|| own_file.with_file_name(name))

@@ -3,14 +3,11 @@
 //! Their requests come from the gateway address of the container's network. A network that is created again may get another subnet, so
 //! that address does not identify them.
 
-use crate::text::text_file;
+use crate::storage::NodeFolder;
 use maia::view::Member;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::{Path, PathBuf};
-
-/// The log target. Operators' filters name it, so it does not follow the module path.
-const LOG: &str = "astromeshd::machine";
+use std::path::Path;
 
 /// Docker and Podman put one of these files into each container.
 const CONTAINER_MARKS: [&str; 2] = ["/.dockerenv", "/run/.containerenv"];
@@ -34,7 +31,7 @@ impl DockerHost {
     pub const METADATA: &str = "docker_host";
 
     /// Finds the host of the node that listens at `address`, and has this folder.
-    pub fn find(address: IpAddr, folder: impl FnOnce() -> Option<PathBuf>) -> Self {
+    pub fn find(address: IpAddr, folder: &NodeFolder) -> Self {
         let is_in_container = CONTAINER_MARKS.iter().any(|mark| Path::new(mark).exists());
         if !is_in_container || address.is_loopback() {
             return Self::default();
@@ -42,22 +39,15 @@ impl DockerHost {
         let table = |name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
         let mut present = ipv4_gateways(&table("route"));
         present.extend(ipv6_gateway(&table("ipv6_route")));
-        Self::remembering(present, folder().as_deref())
+        Self::remembering(present, folder)
     }
 
-    fn remembering(present: Vec<IpAddr>, folder: Option<&Path>) -> Self {
-        let file = folder.map(|folder| folder.join(FILE));
-        let stored = file.as_deref().and_then(|file| text_file::read(file).ok());
-        if let Some(first) = stored.and_then(|text| serde_json::from_str(&text).ok()) {
-            return Self { present, first };
+    fn remembering(present: Vec<IpAddr>, folder: &NodeFolder) -> Self {
+        let (file, stored) = folder.state_file(FILE, "the address of the Docker host");
+        let first: Vec<IpAddr> = stored.ok().unwrap_or_default();
+        if first.is_empty() && !present.is_empty() {
+            file.set(&present);
         }
-        if let Some(file) = file.filter(|_| !present.is_empty()) {
-            let text = serde_json::to_string(&present).expect("addresses make JSON");
-            if let Err(error) = text_file::replace(&file, &text) {
-                log::debug!(target: LOG, "cannot store the address of the Docker host: {error}");
-            }
-        }
-        let first = Vec::new();
         Self { present, first }
     }
 
@@ -121,6 +111,7 @@ fn ipv6_gateway(table: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::simulation::{Fault, Files, SimulatedFolder};
 
     fn addresses(texts: &[&str]) -> Vec<IpAddr> {
         let parse = |text: &&str| text.parse().expect("an address");
@@ -150,13 +141,18 @@ mod tests {
         assert_eq!(ipv6_gateway(&table), "fd00::1".parse().ok());
     }
 
-    #[test]
-    fn the_first_address_stays_known_but_is_not_the_host_any_more() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let start = |at| DockerHost::remembering(addresses(&[at]), Some(folder.path()));
-        start("172.18.0.1");
-        start("172.19.0.1");
-        let host = start("172.20.0.1");
+    #[tokio::test]
+    async fn the_first_address_stays_known_but_is_not_the_host_any_more() {
+        let disk = SimulatedFolder::new(Files::new(), Fault::None);
+        let start = async |at| {
+            let folder = NodeFolder::simulated(disk.shared());
+            let host = DockerHost::remembering(addresses(&[at]), &folder);
+            folder.flush().await;
+            host
+        };
+        start("172.18.0.1").await;
+        start("172.19.0.1").await;
+        let host = start("172.20.0.1").await;
         let known: Vec<_> = host.addresses().collect();
         assert_eq!(known, addresses(&["172.20.0.1", "172.18.0.1"]));
         assert!(host.is_at(known[0]) && !host.is_at(known[1]));

@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn only_start_and_end_of_a_long_response_are_kept() {
-        let (models, usage) = (ModelMetrics::default(), Arc::new(UsageTable::open(None)));
+        let (models, usage) = (ModelMetrics::default(), Arc::<UsageTable>::default());
         let mut body = ObservedAnswer {
             families: Arc::clone(&models.0),
             model: "m".to_owned(),

@@ -64,6 +64,16 @@ impl Periods {
         self.rows.entry(key).or_default()
     }
 
+    /// Adds the rows of periods that were counted before these.
+    pub(super) fn prepend(&mut self, earlier: Self) {
+        let later = std::mem::replace(self, earlier);
+        for (key, row) in later.in_order() {
+            let sum = self.row(key.clone());
+            sum.add(row);
+            (sum.running, sum.queued) = (row.running, row.queued);
+        }
+    }
+
     /// Removes the period that was counted first, among those that `is_old` accepts. Returns its rows.
     pub(super) fn remove_first(&mut self, is_old: impl Fn(&Date) -> bool) -> Vec<(Key, Row)> {
         let place = self.order.iter().position(is_old);

@@ -4,6 +4,7 @@
 //! functions block.
 
 use crate::channels::message::Message;
+use astromesh_core::storage::Problems;
 use astromesh_core::storage::disk::{Folder, OpenFile};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -68,14 +69,10 @@ impl Entry {
 
 impl MessageFiles {
     /// Returns the messages in the folder too, the oldest first.
-    pub(super) fn open(folder: &Arc<dyn Folder>) -> (Self, Vec<Entry>) {
+    pub(super) fn open(folder: &Arc<dyn Folder>, problems: &Problems) -> (Self, Vec<Entry>) {
         let (mut state, mut entries) = (State::default(), Vec::new());
         let names = folder.list().unwrap_or_else(|error| {
-            let path = folder.path("");
-            log::warn!(
-                "cannot look for unanswered messages in {}: {error}",
-                path.display()
-            );
+            problems.add_unreadable(folder.path(""), error);
             Vec::new()
         });
         for name in names {
@@ -83,9 +80,8 @@ impl MessageFiles {
                 continue;
             };
             let path = folder.path(&name);
-            let path = path.display();
             match read(&**folder, &name) {
-                Ok(Some(message)) => {
+                Ok(Content::Whole(message)) => {
                     let is_resumed = name.ends_with(RESUMED_ENDING);
                     let file = MessageFile {
                         name,
@@ -94,17 +90,23 @@ impl MessageFiles {
                     state.files.insert(message.run_id.clone(), file);
                     entries.push(Entry {
                         number,
-                        message: Arc::new(message),
+                        message,
                         is_resumed,
                     });
                 }
-                Ok(None) => {
-                    log::warn!("{path} is removed, because it has no whole message");
+                Ok(Content::Incomplete) => {
+                    log::warn!(
+                        "{} is removed, because it has no whole message",
+                        path.display()
+                    );
                     state.obsolete.push(name);
                 }
-                Err(error) => log::warn!(
-                    "cannot read {path}: {error}; the next start tries again to answer its message"
-                ),
+                Ok(Content::Damaged(cause)) => {
+                    // The problems have the error.
+                    drop(problems.set_aside(&**folder, &name, "a message of a channel", &cause));
+                }
+                // The next start may be able to answer its message.
+                Err(error) => problems.add_unreadable(path, error),
             }
         }
         entries.sort_by_key(|entry| entry.number);
@@ -145,8 +147,9 @@ impl MessageFiles {
         for name in mem::take(&mut state.obsolete) {
             state.has_unsynced_names = true;
             if let Err(error) = self.folder.remove(&name) {
+                let path = self.folder.path(&name);
+                result = Err(io::Error::other(format!("{}: {error}", path.display())));
                 state.obsolete.push(name);
-                result = Err(error);
             }
         }
         result
@@ -218,9 +221,20 @@ fn number(name: &str) -> Option<u64> {
     number.parse().ok()
 }
 
-/// `None` if the file has no whole message.
-fn read(folder: &dyn Folder, name: &str) -> io::Result<Option<Message>> {
+/// What the file of a message has.
+enum Content {
+    Whole(Arc<Message>),
+    /// What a crash leaves: the beginning of the text, or zeros in place of some pages.
+    Incomplete,
+    Damaged(String),
+}
+
+fn read(folder: &dyn Folder, name: &str) -> io::Result<Content> {
     let mut bytes = Vec::new();
     folder.read(name)?.read_to_end(&mut bytes)?;
-    Ok(serde_json::from_slice(&bytes).ok())
+    Ok(match serde_json::from_slice(&bytes) {
+        Ok(message) => Content::Whole(message),
+        Err(error) if error.is_eof() || bytes.contains(&0) => Content::Incomplete,
+        Err(error) => Content::Damaged(error.to_string()),
+    })
 }

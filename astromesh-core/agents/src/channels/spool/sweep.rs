@@ -81,8 +81,14 @@ fn message(number: usize) -> KnownMessage {
 
 fn start(folder: &SimulatedFolder) -> (Arc<Spool>, Vec<Entry>) {
     let spool = Arc::new(Spool::default());
-    let left = spool.open(&folder.shared());
+    let left = spool.open(&folder.shared(), &Arc::default());
     (spool, left)
+}
+
+impl Spool {
+    fn warning(&self) -> Option<String> {
+        self.disk.get()?.problems.write_warnings().pop()
+    }
 }
 
 async fn run(fault: Fault) -> (SimulatedFolder, Vec<KnownMessage>) {

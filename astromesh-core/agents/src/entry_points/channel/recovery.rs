@@ -31,7 +31,7 @@ impl Agents {
         let spool = &self.channels.spool;
         loop {
             // The process before this one has ended.
-            if !spool.is_open() && self.session_file.folder().is_some() {
+            if !spool.is_open() && self.session_file.is_open() {
                 let agents = Arc::clone(&self);
                 let opened = blocking(move || {
                     agents.open_spool();

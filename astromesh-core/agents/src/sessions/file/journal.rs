@@ -202,9 +202,7 @@ impl Journal {
 
     /// Appends [spare space](spare_space) to the last line.
     pub(super) fn append_spare_space(&mut self) -> io::Result<()> {
-        let mut spaces = Vec::new();
-        spare_space::append(&mut spaces)?;
-        let place = self.append(&spaces)?;
+        let place = self.append(&spare_space::SPACES)?;
         self.blank.push(place);
         Ok(())
     }

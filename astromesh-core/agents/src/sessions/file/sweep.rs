@@ -1,19 +1,22 @@
 //! Turns, deletions and compactions, with a full disk or an error at each operation, and then a kill or a power failure at each moment.
 
 use super::format::now;
-use super::writer::{DAMAGED_NAME, FILE_NAME, Writer};
+use super::writer::{FILE_NAME, Writer};
 use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
 use crate::sessions::replicated_store::ReplicatedStore;
 use crate::sessions::turn_list::TurnId;
 use astromesh_core::config::settings::HttpLimits;
 use astromesh_core::deletion::tombstones::DataId;
+use astromesh_core::storage::Problems;
 use astromesh_core::storage::simulation::{Fault, Files, SimulatedFolder, has_text};
 use futures_util::FutureExt;
 use maia::Rng;
 use maia::store::Operation;
 use std::sync::{Arc, mpsc};
 use wait::{sample, search_size};
+
+const DAMAGED_NAME: &str = "sessions.damaged";
 
 /// A session keeps this many turns.
 const KEPT_TURNS: usize = 2;
@@ -74,7 +77,8 @@ impl Node {
             session_messages: KEPT_TURNS,
             ..HttpLimits::default()
         }));
-        let writer = Writer::open(folder.shared(), &store).expect("the file is usable");
+        let writer = Writer::open(folder.shared(), &store, &Problems::default());
+        let writer = writer.expect("the file is usable");
         Arc::new(Self { store, writer })
     }
 

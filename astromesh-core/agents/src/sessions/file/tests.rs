@@ -5,14 +5,14 @@ use crate::run::session_key::SessionKey;
 use crate::sessions::attempt::Attempt;
 use crate::sessions::copies::SessionUpdate;
 use crate::sessions::turn_list::TurnList;
-use astromesh_core::config::settings::HttpLimits;
-use astromesh_core::config::settings::{Environment, Flags};
+use astromesh_core::config::settings::{Environment, Flags, HttpLimits, Settings};
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::storage::simulation::{Fault, Files, SimulatedFolder, has_text};
 use astromesh_core::text::text_file;
 use futures_util::FutureExt;
 use maia::store::Operation;
 use std::fs;
+use std::path::Path;
 use std::sync::mpsc;
 use tempfile::TempDir;
 use tokio::time::advance;
@@ -30,7 +30,19 @@ fn start(home: &Path, change: impl FnOnce(&mut Settings)) -> Arc<SessionFile> {
     settings.limits.session_timeout = Duration::from_millis(HOUR);
     change(&mut settings);
     let sessions = ReplicatedStore::new(&settings.limits);
-    Arc::new(SessionFile::open(&settings, &Arc::new(sessions)))
+    let folder = Arc::new(NodeFolder::open(&settings));
+    Arc::new(SessionFile::open(&folder, &Arc::new(sessions)))
+}
+
+impl SessionFile {
+    async fn stop(self: &Arc<Self>) {
+        self.close().await;
+        self.folder.close();
+    }
+
+    fn warning(&self) -> Option<String> {
+        self.folder.problems().write_warnings().pop()
+    }
 }
 
 fn path(home: &Path) -> PathBuf {
@@ -67,10 +79,10 @@ async fn sessions_outlive_the_process() {
     for node in [&before, &second] {
         node.sessions.merge(&SessionKey::of_client("s"), turns());
     }
-    second.close().await;
+    second.stop().await;
     let text = fs::read_to_string(path(home.path())).expect("it is there");
     assert!(!text.contains("ana"), "one file has one owner");
-    before.close().await;
+    before.stop().await;
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt;
@@ -95,7 +107,7 @@ async fn tombstones_outlive_the_sessions() {
     let node = start(home.path(), gateway);
     let tombstones = Tombstones::default().next(DataId::of_session("ana", "s"));
     node.sessions.add_tombstones(tombstones.clone());
-    node.close().await;
+    node.stop().await;
     drop(node);
     let node = start(home.path(), gateway);
     assert_eq!(node.sessions.tombstones(), tombstones);
@@ -127,7 +139,7 @@ async fn a_node_takes_the_file_over_from_its_predecessor() {
         node.sessions.merge(&SessionKey::of_client(id), turns());
     }
     delete(&new, "secret").await.expect("it is in memory");
-    old.close().await;
+    old.stop().await;
     new.save().await.expect("the lock is free");
     assert_eq!(ids(&new), ["after", "before"]);
     drop(new);
@@ -191,7 +203,7 @@ async fn a_damaged_file_is_kept_and_does_not_prevent_the_start() {
         assert_eq!(fs::read_to_string(aside).expect("it is renamed"), text);
         let node = start(home.path(), |_| ());
         node.sessions.merge(&SessionKey::of_client("s"), turns());
-        node.close().await;
+        node.stop().await;
         assert!(path(home.path()).exists(), "the node stores sessions again");
     }
     let home = TempDir::new().expect("a folder");
@@ -223,15 +235,9 @@ fn a_session_is_as_old_as_its_last_line() {
 
 /// A node whose folder is simulated.
 fn start_in(folder: &SimulatedFolder, limits: &HttpLimits) -> Arc<SessionFile> {
-    let file = SessionFile {
-        sessions: Arc::new(ReplicatedStore::new(limits)),
-        name: "desk".parse().expect("a name"),
-        state: Mutex::new(State::Closed),
-        open: OnceLock::new(),
-    };
-    let lock = tempfile::tempfile().expect("a file");
-    *file.state.lock() = file.open_in(folder.shared(), lock);
-    Arc::new(file)
+    let folder = Arc::new(NodeFolder::simulated(folder.shared()));
+    let sessions = Arc::new(ReplicatedStore::new(limits));
+    Arc::new(SessionFile::open(&folder, &sessions))
 }
 
 fn simulated_node() -> (SimulatedFolder, Arc<SessionFile>) {
@@ -384,7 +390,7 @@ async fn a_stop_writes_the_file_again_only_if_it_has_failed_or_has_wrong_times()
             // The time of day does not follow.
             advance(Duration::from_secs(700)).await;
         }
-        node.close().await;
+        node.stop().await;
         let file = String::from_utf8_lossy(&folder.files()[FILE_NAME]).into_owned();
         let lines = if has_failed || is_clock_set { 1 } else { 2 };
         assert_eq!(file.matches("\n{\"agent\"").count(), lines, "{file:.900}");

@@ -10,6 +10,7 @@ use crate::sessions::file::format::{self, Place};
 use crate::sessions::file::journal::Journal;
 use crate::sessions::replicated_store::ReplicatedStore;
 use astromesh_core::deletion::tombstones::Tombstones;
+use astromesh_core::storage::Problems;
 use astromesh_core::storage::disk::{Folder, OpenFile};
 use parking_lot::Mutex;
 use std::io;
@@ -19,7 +20,6 @@ use tokio::time::Instant;
 
 pub(super) const FILE_NAME: &str = "sessions.jsonl";
 const NEXT_NAME: &str = "sessions.next";
-pub(super) const DAMAGED_NAME: &str = "sessions.damaged";
 
 /// A compaction syncs both files after this many bytes, so that a slow disk does not leave new turns unsynced for long.
 const COMPACTION_STEP_BYTES: u64 = 4 << 20;
@@ -48,8 +48,12 @@ struct Failures {
 }
 
 impl Writer {
-    /// Adds the sessions in the file to `store`. A damaged file is renamed. `None` if that is not possible.
-    pub(super) fn open(folder: Arc<dyn Folder>, store: &Arc<ReplicatedStore>) -> Option<Self> {
+    /// Adds the sessions in the file to `store`. A damaged file is set aside, and it is an error if that fails.
+    pub(super) fn open(
+        folder: Arc<dyn Folder>,
+        store: &Arc<ReplicatedStore>,
+        problems: &Problems,
+    ) -> io::Result<Self> {
         let journal = match folder.read(FILE_NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             file => {
@@ -57,7 +61,10 @@ impl Writer {
                 let damage = contents.damage.take();
                 let journal = Journal::restore(&folder, FILE_NAME, contents, store);
                 match damage {
-                    Some(reason) => set_aside(&*folder, &reason).map(|()| None)?,
+                    Some(cause) => {
+                        problems.set_aside(&*folder, FILE_NAME, "all sessions", &cause)?;
+                        None
+                    }
                     None => Some(journal),
                 }
             }
@@ -73,7 +80,7 @@ impl Writer {
             // `problem` has the error.
             drop(writer.save());
         }
-        Some(writer)
+        Ok(writer)
     }
 
     /// Says what keeps the file from being up to date.
@@ -293,20 +300,4 @@ fn erase(file: &dyn OpenFile, places: &[Place]) -> io::Result<()> {
         file.write_at(place.start, &vec![0; (place.end - place.start) as usize])?;
     }
     file.sync()
-}
-
-/// Renames a damaged file. `None` if that fails.
-fn set_aside(folder: &dyn Folder, reason: &str) -> Option<()> {
-    let (path, aside) = (folder.path(FILE_NAME), folder.path(DAMAGED_NAME));
-    let (path, aside) = (path.display(), aside.display());
-    if let Err(error) = folder.rename(FILE_NAME, DAMAGED_NAME) {
-        log::warn!(
-            "sessions are only in memory: cannot read all of {path}: {reason}; it cannot be renamed either: {error}; remove it and restart the node"
-        );
-        return None;
-    }
-    log::warn!(
-        "cannot read all sessions in {path}: {reason}; the file is now {aside}: remove it if you do not need it"
-    );
-    Some(())
 }

@@ -124,7 +124,8 @@ async fn usage_is_deleted_on_a_full_disk() {
     fill_disk(&file);
     let outcome = delete_everywhere(&node.app, forget("eve")).await;
     assert_eq!((outcome.failure, outcome.nodes[0].requests), (None, 1));
-    let stored = astromesh_telemetry::usage::UsageTable::open(Some(&file));
+    let stored = start("desk", home.path(), &[]).await;
+    let stored = &stored.app.models.usage;
     let rows = stored.read(2).rows;
     assert!(rows.iter().map(|row| &row.client).eq(["ben"]), "{rows:?}");
     assert_eq!(stored.deleted(), node.app.agents.tombstones());

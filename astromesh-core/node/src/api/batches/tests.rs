@@ -5,7 +5,6 @@ use crate::daemon::Daemon;
 use astromesh_batches::{BackgroundRun, Batches, RunRequest};
 use astromesh_core::http::response::{Response, json};
 use astromesh_core::http::{Body, full, read_bounded};
-use astromesh_mesh::OwnFolder;
 use hyper::header::CONTENT_TYPE;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use maia::key::MachineId;
@@ -50,8 +49,8 @@ fn new_folder() -> TempDir {
 impl Machine {
     async fn new() -> Self {
         let settings = Daemon::settings(&[("ASTROMESH_MESH_ENABLED", "false")]);
-        let id = OwnFolder::machine_key(&settings).machine_id();
         let daemon = Daemon::start(settings).await.expect("it starts");
+        let id = daemon.app.context.node.machine_key.get().machine_id();
         let app = Arc::clone(&daemon.app);
         daemon.kill().await;
         Self {

@@ -1,0 +1,274 @@
+//! [`NodeFolder`]: the one owner of the folder `node-NAME`, which has what belongs to a node alone.
+//!
+//! It is below the folder that `--invite` and `--join` write. Nodes of one user, and machines that share a home folder, have one each.
+
+use crate::config::settings::Settings;
+use crate::storage::disk::{Folder, SystemFolder};
+use crate::storage::lock::{FolderLock, STOP_REQUEST};
+use crate::storage::problems::Problems;
+use crate::storage::state_file::{State, StateFile, Stored, Writer};
+use crate::storage::usage_file;
+use crate::ticker::Ticker;
+use futures_util::future::join_all;
+use maia::Name;
+use maia::store::blocking;
+use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The characters of a node's name that are not in the name of its folder.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// The longest name of a folder that each system permits, without the beginning.
+const MAX_NAME_BYTES: usize = 200;
+
+/// How soon the node notices that somebody has deleted a file which it could not read.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The folder of a running node: its path, its lock, its files and their problems. The default is that of a node without a folder, which
+/// keeps everything in memory.
+#[derive(Debug, Default)]
+pub struct NodeFolder {
+    /// `None` if the environment names no folder.
+    path: Option<PathBuf>,
+    files: Option<Arc<dyn Folder>>,
+    usage_file: Option<PathBuf>,
+    /// What to do if the folder is not writable.
+    advice: String,
+    problems: Arc<Problems>,
+    /// Held while a thread tries to get the lock, which blocks.
+    locking: Mutex<()>,
+    users: Mutex<Users>,
+}
+
+#[derive(Debug, Default)]
+struct Users {
+    lock: Option<Arc<FolderLock>>,
+    writers: Vec<Arc<Writer>>,
+    is_closed: bool,
+}
+
+/// The name of the folder that a node with this name makes.
+pub fn node_folder_name(name: &Name) -> String {
+    let mut name = utf8_percent_encode(name.as_str(), ESCAPED).to_string();
+    name.truncate(MAX_NAME_BYTES);
+    format!("node-{name}")
+}
+
+/// The folders of all nodes that have run in `parent`.
+pub fn node_folders(parent: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+    let of_nodes = entries.filter(|it| it.file_name().to_string_lossy().starts_with("node-"));
+    let mut folders: Vec<_> = of_nodes
+        .map(|it| it.path())
+        .filter(|it| it.is_dir())
+        .collect();
+    folders.sort();
+    folders
+}
+
+impl NodeFolder {
+    /// Opens the folder of the node with these settings, and makes it if it is missing. It blocks. A folder that is not writable is a
+    /// [problem](Self::problems), and no error: the node can serve without it.
+    pub fn open(settings: &Settings) -> Self {
+        let parent = settings.environment.own_file().and_then(Path::parent);
+        let path = parent.map(|parent| parent.join(node_folder_name(&settings.node_name)));
+        let usage_file = settings.usage_file.clone();
+        let folder = Self {
+            files: path.clone().map(|path| Arc::new(SystemFolder(path)) as _),
+            usage_file: usage_file.or_else(|| usage_file::default(settings, path.as_deref())),
+            advice: parent.map_or_else(String::new, |parent| advice(settings, parent)),
+            path,
+            ..Self::default()
+        };
+        if let Some(files) = &folder.files {
+            // An interrupted command may have left one.
+            drop(files.remove(STOP_REQUEST));
+            folder.problems.find_set_aside(&**files, "", "its data");
+        }
+        // The problems have the error.
+        drop(folder.lock());
+        folder
+    }
+
+    /// A locked folder with these files.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn simulated(files: Arc<dyn Folder>) -> Self {
+        let folder = Self {
+            files: Some(files),
+            ..Self::default()
+        };
+        folder.users.lock().lock = Some(Arc::default());
+        folder
+    }
+
+    /// Where it is. `None` if the node has none.
+    pub fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
+    }
+
+    /// Its files. Only the process with the [lock](Self::lock) may change sessions and messages.
+    pub fn files(&self) -> Option<&Arc<dyn Folder>> {
+        self.files.as_ref()
+    }
+
+    /// Where the node keeps its usage, which may be outside the folder.
+    pub fn usage_file(&self) -> Option<&Path> {
+        self.usage_file.as_deref()
+    }
+
+    /// What is wrong with the files of this node.
+    pub fn problems(&self) -> &Arc<Problems> {
+        &self.problems
+    }
+
+    /// Returns the lock of the folder. If this process does not have it yet, this tries to get it, and blocks.
+    ///
+    /// # Errors
+    /// [`ErrorKind::WouldBlock`] if another process has the lock, such as the one that this process replaces. Other errors mean that the
+    /// folder is not writable or closed, or that there is none.
+    pub fn lock(&self) -> io::Result<Arc<FolderLock>> {
+        let _locking = self.locking.lock();
+        let path = match (&*self.users.lock(), &self.path) {
+            (Users { lock: Some(it), .. }, _) => return Ok(Arc::clone(it)),
+            (users, Some(path)) if !users.is_closed => path,
+            _ => return Err(ErrorKind::NotFound.into()),
+        };
+        let lock = create(path).and_then(|()| FolderLock::new(path));
+        let error = lock.as_ref().err();
+        let error = error.filter(|error| error.kind() != ErrorKind::WouldBlock);
+        self.problems.set_folder_warning(error.map(|error| {
+            let (parent, advice) = (path.parent().unwrap_or(path).display(), &self.advice);
+            format!(
+                "this node cannot write to its folder {parent}: {error}; it rejects batches and background requests, and keeps sessions only in memory. {advice}"
+            )
+        }));
+        let (lock, mut users) = (Arc::new(lock?), self.users.lock());
+        if !users.is_closed {
+            users.lock = Some(Arc::clone(&lock));
+        }
+        Ok(lock)
+    }
+
+    /// Reads the file `name`, which has `data`, such as "the revoked clients". It blocks. Call it within a runtime, which then does the writes.
+    pub fn state_file<T: State>(
+        &self,
+        name: &str,
+        data: &'static str,
+    ) -> (StateFile<T>, Stored<T>) {
+        match &self.files {
+            Some(files) => self.load(Writer::new(Arc::clone(files), name, data, &self.problems)),
+            None => (StateFile::default(), Stored::Missing),
+        }
+    }
+
+    /// The same for a file at any `path` from which data can be [deleted on a full disk](StateFile::flush_deletion).
+    pub fn deletable_file<T: State>(
+        &self,
+        path: &Path,
+        data: &'static str,
+    ) -> (StateFile<T>, Stored<T>) {
+        self.load(Writer::at(path, data, &self.problems).with_spare_space())
+    }
+
+    /// A file of the operator that the node only updates. Its errors are only logged, because it may be read-only on purpose.
+    pub fn operator_file<T: State>(&self, path: &Path, data: &'static str) -> StateFile<T> {
+        self.add(Writer::at(path, data, &Arc::default()))
+    }
+
+    fn load<T: State>(&self, writer: Writer) -> (StateFile<T>, Stored<T>) {
+        let stored = writer.load();
+        (self.add(writer), stored)
+    }
+
+    fn add<T>(&self, writer: Writer) -> StateFile<T> {
+        let writer = Arc::new(writer);
+        self.users.lock().writers.push(Arc::clone(&writer));
+        StateFile::new(writer)
+    }
+
+    /// The files whose content this node does not know, so that it cannot delete anything from them. It blocks.
+    pub fn unread_files(&self) -> Vec<PathBuf> {
+        let mut paths = self.problems.unreadable_files();
+        if let (Some(files), Some(_)) = (&self.files, self.problems.folder_warning()) {
+            match files.list() {
+                Ok(names) => paths.extend(names.iter().map(|name| files.path(name))),
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
+                Err(_) => paths.push(files.path("")),
+            }
+        }
+        paths
+    }
+
+    /// Ends the problems of files that somebody deletes. Runs until it is dropped.
+    pub async fn watch(self: Arc<Self>, ticker: Ticker) {
+        loop {
+            ticker.tick(CHECK_INTERVAL).await;
+            if !self.problems.read_warnings().is_empty() {
+                let problems = Arc::clone(&self.problems);
+                drop(blocking(move || Ok(problems.unreadable_files())).await);
+            }
+        }
+    }
+
+    /// Waits until each [`StateFile`] is written, or has a problem.
+    pub async fn flush(&self) {
+        let writers = self.users.lock().writers.clone();
+        join_all(writers.iter().map(Writer::flush)).await;
+    }
+
+    /// Begins no further write of a [`StateFile`], and releases the lock as soon as its other holders have.
+    pub fn close(&self) {
+        let mut users = self.users.lock();
+        (users.lock, users.is_closed) = (None, true);
+        users.writers.iter().for_each(|writer| writer.close());
+    }
+
+    /// The free space on the file system of the folder. `None` if the system does not tell it.
+    pub fn free_bytes(&self) -> Option<u64> {
+        free_bytes(self.path()?)
+    }
+}
+
+/// Makes the folder and its parent, if they are missing. The home folder itself is not made.
+fn create(path: &Path) -> io::Result<()> {
+    for folder in path.parent().into_iter().chain([path]) {
+        #[cfg_attr(windows, expect(unused_mut, reason = "Windows has no such modes"))]
+        let mut builder = DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        match builder.create(folder) {
+            Err(error) if !folder.is_dir() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn advice(settings: &Settings, parent: &Path) -> String {
+    let (variable, place) = match settings.environment.get("STATE_DIRECTORY") {
+        Some(_) => ("STATE_DIRECTORY", parent),
+        None => ("HOME", parent.parent().unwrap_or(parent)),
+    };
+    format!(
+        "Mount a volume at {} to which its user may write, or set {variable} to such a folder, and restart it",
+        place.display()
+    )
+}
+
+#[cfg(unix)]
+fn free_bytes(folder: &Path) -> Option<u64> {
+    let system = rustix::fs::statvfs(folder).ok()?;
+    // File systems without a size, such as some of FUSE, report no blocks at all.
+    (system.f_blocks > 0).then(|| system.f_bavail.saturating_mul(system.f_frsize))
+}
+
+#[cfg(not(unix))]
+fn free_bytes(_: &Path) -> Option<u64> {
+    None
+}
