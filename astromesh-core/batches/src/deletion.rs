@@ -153,7 +153,8 @@ impl Batches {
             let own = Arc::clone(self);
             let forgotten = self.store.write(id, move || own.forget_list(id, &terms));
             if let Err(error) = forgotten.await {
-                deleted = Err(error);
+                let folder = self.folder.folder_of(id);
+                deleted = Err(io::Error::other(format!("{}: {error}", folder.display())));
             }
         }
         deleted

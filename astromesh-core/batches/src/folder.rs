@@ -11,7 +11,7 @@
 
 use crate::head::Head;
 use crate::result_log::{self, ResultIndex, StoredResult, line_starts};
-use astromesh_core::storage::lock_folder;
+use astromesh_core::storage::{Problems, lock_folder};
 use maia::Rng;
 use maia::jobs::{Attempts, End, ListId};
 use maia::store::{Disk, StagedFile, if_exists};
@@ -81,7 +81,7 @@ impl Folder {
         &self.path
     }
 
-    fn folder_of(&self, id: ListId) -> PathBuf {
+    pub(crate) fn folder_of(&self, id: ListId) -> PathBuf {
         self.path.join(format!("{:032x}", id.0))
     }
 
@@ -89,11 +89,16 @@ impl Folder {
         self.folder_of(id).join(file)
     }
 
-    /// Takes the folder for this process alone, and gives each list to `found`. It writes to none of them.
+    /// Takes the folder for this process alone, and gives each list to `found`. It writes to none of them. A list that cannot be read goes to
+    /// `problems`, and stays: the next start may read it, or another machine may replace it.
     ///
     /// # Errors
     /// Before the first list, so it can be tried again. [`ErrorKind::WouldBlock`] if another process has the folder.
-    pub(crate) fn open(&self, mut found: impl FnMut(StoredList)) -> io::Result<()> {
+    pub(crate) fn open(
+        &self,
+        problems: &Problems,
+        mut found: impl FnMut(StoredList),
+    ) -> io::Result<()> {
         let unfinished = self.path.join(UNFINISHED);
         self.disk.create_folder(&unfinished)?;
         let lock = lock_folder(&self.path)?;
@@ -114,8 +119,7 @@ impl Folder {
                 Ok(Some(list)) => found(list),
                 // The process ended before the list was complete, so nobody was told that this machine has it.
                 Ok(None) => drop(self.disk.remove_folder(&self.folder_of(id))),
-                // Other machines may have it.
-                Err(error) => log::warn!("cannot read {}: {error}", self.folder_of(id).display()),
+                Err(error) => problems.add_unreadable(self.folder_of(id), error),
             }
         }
         if !is_empty {

@@ -59,7 +59,7 @@ pub struct DeletionReceipt {
 pub struct NodeDeletion {
     /// Its name.
     pub node: String,
-    /// Why the node has not deleted anything. Absent if it has done so.
+    /// Why the node may still have the data. Absent if it has deleted all of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
     /// Whether it will do so when it is back.

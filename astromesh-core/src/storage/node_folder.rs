@@ -75,12 +75,14 @@ impl NodeFolder {
     /// Opens the folder of the node with these settings, and makes it if it is missing. It blocks. A folder that is not writable is a
     /// [problem](Self::problems), and no error: the node can serve without it.
     pub fn open(settings: &Settings) -> Self {
-        let parent = settings.environment.own_file().and_then(Path::parent);
+        let own_file = settings.environment.own_file().map(absolute);
+        let parent = own_file.as_deref().and_then(Path::parent);
         let path = parent.map(|parent| parent.join(node_folder_name(&settings.node_name)));
         let usage_file = settings.usage_file.clone();
+        let usage_file = usage_file.or_else(|| usage_file::default(settings, path.as_deref()));
         let folder = Self {
             files: path.clone().map(|path| Arc::new(SystemFolder(path)) as _),
-            usage_file: usage_file.or_else(|| usage_file::default(settings, path.as_deref())),
+            usage_file: usage_file.as_deref().map(absolute),
             advice: parent.map_or_else(String::new, |parent| advice(settings, parent)),
             path,
             ..Self::default()
@@ -172,12 +174,12 @@ impl NodeFolder {
         path: &Path,
         data: &'static str,
     ) -> (StateFile<T>, Stored<T>) {
-        self.load(Writer::at(path, data, &self.problems).with_spare_space())
+        self.load(Writer::at(&absolute(path), data, &self.problems).with_spare_space())
     }
 
     /// A file of the operator that the node only updates. Its errors are only logged, because it may be read-only on purpose.
     pub fn operator_file<T: State>(&self, path: &Path, data: &'static str) -> StateFile<T> {
-        self.add(Writer::at(path, data, &Arc::default()))
+        self.add(Writer::at(&absolute(path), data, &Arc::default()))
     }
 
     fn load<T: State>(&self, writer: Writer) -> (StateFile<T>, Stored<T>) {
@@ -233,6 +235,10 @@ impl NodeFolder {
     pub fn free_bytes(&self) -> Option<u64> {
         free_bytes(self.path()?)
     }
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Makes the folder and its parent, if they are missing. The home folder itself is not made.

@@ -215,9 +215,9 @@ impl Writer {
         }
     }
 
+    /// The writer of the file at an absolute `path`.
     pub(super) fn at(path: &Path, data: &'static str, problems: &Arc<Problems>) -> Self {
-        let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
-        let files = SystemFolder(folder.unwrap_or(Path::new(".")).to_owned());
+        let files = SystemFolder(path.parent().unwrap_or(path).to_owned());
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         Self::new(Arc::new(files), &name, data, problems)
     }

@@ -68,14 +68,16 @@ pub(super) async fn run(options: &Options, context: &Context) -> CommandResult {
         true => body.text()?,
         false => render(&receipt, &what, options.client.is_some()),
     });
-    let failed = receipt
-        .nodes
-        .iter()
-        .any(|node| node.trouble.is_some() && !node.pending);
-    Ok(match failed {
+    Ok(match has_failed(&receipt) {
         true => output.but(Exit::Refused, "not all nodes have deleted the data"),
         false => output,
     })
+}
+
+/// Whether a running node may still have the data.
+fn has_failed(receipt: &DeletionReceipt) -> bool {
+    let mut nodes = receipt.nodes.iter();
+    nodes.any(|node| node.trouble.is_some() && !node.pending)
 }
 
 fn render(receipt: &DeletionReceipt, what: &str, is_client: bool) -> String {
@@ -103,6 +105,9 @@ fn render(receipt: &DeletionReceipt, what: &str, is_client: bool) -> String {
         |node: &&NodeDeletion| [node.sessions, node.runs, node.requests, node.batches] != [0; 4];
     let rows: Vec<_> = receipt.nodes.iter().filter(has_deleted).map(row).collect();
     let mut parts = vec![match rows.is_empty() {
+        true if has_failed(receipt) => {
+            format!("Nothing was deleted, and a node may still have {what}")
+        }
         true if is_client => {
             format!("No node has {what}; astromeshctl usage --days 400 lists the clients")
         }

@@ -1,7 +1,8 @@
 //! Deletes what all nodes keep about a client, or one session. A node that is off learns it when it is back, by an [`Exchange`] of
 //! [`Tombstones`].
 //!
-//! A node confirms a deletion when the data are gone from its disk, and the tombstone is there.
+//! A node confirms a deletion when the data are gone from its disk, and the tombstone is there. It cannot confirm that while it has a file
+//! that it could not read. It does not remove such a file, which may have the data of others.
 
 use crate::administration::exchange::{
     Exchange, INTERVAL, NOT_IN_MESH, SharedList, TIMEOUT, publish,
@@ -18,6 +19,8 @@ use astromesh_core::http::response::{error_response, json};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
 use astromesh_core::list_hash::ListHash;
+use astromesh_core::report::health::text::some_of;
+use astromesh_core::storage::NodeFolder;
 use astromesh_core::text::words::{by_number, count};
 use astromesh_mesh::Membership;
 use astromesh_mesh::catch_up::List;
@@ -25,9 +28,11 @@ use astromesh_router::{AskedNodes, NO_ANSWER, json_post};
 use astromesh_telemetry::usage::MAX_DAYS;
 use hyper::StatusCode;
 use maia::NodeId;
+use maia::store::blocking;
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -46,6 +51,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The longest answer of a node: all its tombstones.
 const MAX_BYTES: usize = 4 * 1_024 * 1_024;
+
+/// How the names of the files with texts of sessions begin.
+const SESSION_FILES: [&str; 2] = ["sessions.", "message-"];
 
 /// `POST /v1/mesh/deletion`: an administrator has data deleted on all nodes, and another node on this one.
 pub(crate) async fn delete_data(call: Call<'_>) -> HandlerResult {
@@ -226,7 +234,43 @@ async fn delete_for_node(app: &App, wanted: DeletionRequest) -> DeletionReceipt 
 
 async fn delete_with_receipt(app: &App, wanted: DeletionRequest) -> NodeDeletion {
     let _guard = app.deletions.read().await;
-    delete_here(app, wanted).await
+    let data = wanted.data.clone();
+    let mut deletion = delete_here(app, wanted).await;
+    if let (None, Some(data)) = (&deletion.trouble, &data) {
+        deletion.trouble = check_unread_files(app, data).await.err();
+    }
+    deletion
+}
+
+/// Fails if a file that the node could not read may have the data.
+async fn check_unread_files(app: &App, data: &DataToDelete) -> Result<(), String> {
+    let folder = Arc::clone(&app.context.folder);
+    let files = blocking(move || Ok(folder.unread_files())).await;
+    let mut files = files.map_err(|error| error.to_string())?;
+    files.retain(|file| may_have(file, data, &app.context.folder));
+    if files.is_empty() {
+        return Ok(());
+    }
+    let files: Vec<_> = files.iter().map(|it| it.display().to_string()).collect();
+    Err(format!(
+        "the data may still be in {}, which the node cannot read or change: delete that on its machine",
+        some_of(&files)
+    ))
+}
+
+fn may_have(file: &Path, data: &DataToDelete, folder: &NodeFolder) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    if Some(file) == folder.path() || SESSION_FILES.iter().any(|it| name.starts_with(it)) {
+        return true;
+    }
+    // A file that is set aside keeps the beginning of its name.
+    let is_usage = |usage: &Path| {
+        (usage.parent(), usage.file_prefix()) == (file.parent(), file.file_prefix())
+            && !name.ends_with(".lock")
+    };
+    let is_batch = |folder: &Path| file.starts_with(folder.join("batches"));
+    matches!(data, DataToDelete::Client(_))
+        && (folder.usage_file().is_some_and(is_usage) || folder.path().is_some_and(is_batch))
 }
 
 /// Deletes the data of a request, and whatever an earlier deletion has left because the disk failed.
