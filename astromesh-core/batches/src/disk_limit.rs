@@ -71,6 +71,20 @@ impl Batches {
     /// Says why this node cannot store batches or their results, for as long as that lasts. The text has no changing figure, because the
     /// other nodes fetch each change.
     pub fn write_warning(&self) -> Option<String> {
+        self.disk_warning().or_else(|| {
+            let is_stopped = self.used_bytes() >= self.disk_limit()
+                && self.store.jobs().open_lists().next().is_some();
+            is_stopped.then(|| {
+                format!(
+                    "this node runs no batches, because {} has reached spec.limits.batch_disk_bytes: delete some, or raise the limit",
+                    self.folder.path().display()
+                )
+            })
+        })
+    }
+
+    /// The same if the disk is the cause, and not a limit in the settings.
+    pub fn disk_warning(&self) -> Option<String> {
         let folder = self.folder.path();
         if let Some(error) = self.write_errors.lock().values().next() {
             return Some(write_warning("batches", folder, error));
@@ -81,13 +95,6 @@ impl Batches {
                 SPARE_BYTES >> 20
             );
             return Some(write_warning("batches", folder, cause));
-        }
-        if self.used_bytes() >= self.disk_limit() && self.store.jobs().open_lists().next().is_some()
-        {
-            return Some(format!(
-                "this node runs no batches, because {} has reached spec.limits.batch_disk_bytes: delete some, or raise the limit",
-                folder.display()
-            ));
         }
         None
     }

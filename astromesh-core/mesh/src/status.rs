@@ -62,6 +62,7 @@ impl Membership {
             continued: Vec::new(),
             lost: Vec::new(),
             single_copies: BTreeMap::new(),
+            cannot_store: Vec::new(),
             batch_replicas: Default::default(),
             health: None,
         }

@@ -64,6 +64,9 @@ pub struct MeshStatus {
     /// The models that only one of several machines has, by the names of the machines.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub single_copies: BTreeMap<String, Vec<String>>,
+    /// The names of the alive members that cannot write some of their data to their disks. A restart would lose that data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cannot_store: Vec<String>,
     /// The batches of the responding node that lack a copy or another machine.
     #[serde(default)]
     pub batch_replicas: BatchReplicas,

@@ -57,6 +57,12 @@ pub fn client_traffic(mesh: Option<&MeshStatus>, nodes: &[NodeServers]) -> Traff
     client_requests::traffic(running(mesh, nodes))
 }
 
+/// Returns the names of the nodes that cannot store their data now.
+pub fn unable_to_store(mesh: &MeshStatus, nodes: &[NodeServers]) -> Vec<String> {
+    let unable = running(Some(mesh), nodes).filter(|node| node.cannot_store);
+    unable.map(|node| node.node.clone()).collect()
+}
+
 /// The lists that describe the present. The last list of a node that is silent or gone does not.
 fn running<'a>(
     mesh: Option<&MeshStatus>,

@@ -49,7 +49,7 @@ async fn a_reload_adds_its_warnings_to_those_of_the_system_and_the_folder() {
         "spare: spec.api.plain (ASTROMESH_PLAIN) is ignored",
         "spare: spec.api.plain has changed",
     ];
-    assert_named(&mesh, &lines, PASSES).await;
+    assert_named(&mesh, &lines, FAILS).await;
     let doctor = spare.cli("doctor").await.stdout;
     assert_eq!(doctor.matches("!   settings").count(), 4, "{doctor}");
 }
@@ -89,7 +89,7 @@ async fn data_that_cannot_be_written_is_named_until_the_disk_works() {
             "spare: this node cannot store {data} in {}",
             folder.display()
         );
-        assert_named(&mesh, &[&line, "os error"], PASSES).await;
+        assert_named(&mesh, &[&line, "os error"], FAILS).await;
         fs::remove_dir(obstacle(data)).expect("it exists");
     }
     assert_well(&mesh).await;

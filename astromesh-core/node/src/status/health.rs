@@ -14,7 +14,7 @@ use astromesh_core::config::settings::{Service, StaticPeer};
 use astromesh_core::http::response::common_error;
 use astromesh_core::http::response::json;
 use astromesh_core::report::health::summarize;
-use astromesh_core::report::mesh_summary::{all_problems, left_hint};
+use astromesh_core::report::mesh_summary::{all_problems, left_hint, unable_to_store};
 use astromesh_mesh::events::unix_seconds;
 use astromesh_mesh::{Membership, Phase};
 use astromesh_models::Providers;
@@ -329,6 +329,7 @@ fn mesh_with_health(
     status.continued = app.models.continued.recent();
     status.lost = app.models.continued.lost();
     status.single_copies = single_copies(nodes.iter());
+    status.cannot_store = unable_to_store(&status, &nodes);
     let health = services::assess(app, nodes, Some(&status));
     status.health = Some(summarize(&health));
     if let Some(batches) = &app.batches {

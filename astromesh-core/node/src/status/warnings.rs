@@ -14,6 +14,14 @@ pub(crate) fn all(app: &App) -> Vec<String> {
     all
 }
 
+/// Whether the disk of the node fails, or is full. A folder that another process has locked does not count: the node that this one replaces
+/// may run until this one passes its checks.
+pub(crate) fn cannot_store(app: &App) -> bool {
+    let batches = app.batches.as_ref();
+    !app.context.folder.problems().write_warnings().is_empty()
+        || batches.is_some_and(|batches| batches.disk_warning().is_some())
+}
+
 /// Says which data the node cannot store. A folder that it could not open at all has one warning for all data.
 fn storage(app: &App) -> Vec<String> {
     let unopened = match &app.batches {
