@@ -14,6 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
@@ -25,46 +26,67 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// `POST /v1/mesh/key`: another member replaces the key.
 pub(crate) async fn change_keys(call: Call<'_>) -> HandlerResult {
     let app = call.app;
-    apply(app, &call.read_from_administrator().await?).map_err(conflict)?;
+    let change = call.read_from_administrator().await?;
+    apply(app, &change).await.map_err(conflict)?;
     Ok(json(StatusCode::OK, &Done::default()))
 }
 
-fn apply(app: &App, change: &KeyChange) -> Result<(), String> {
+async fn apply(app: &Arc<App>, change: &KeyChange) -> Result<(), String> {
     let store = KeyStore::of(app)?;
     let parse = |text: &Option<String>| text.as_deref().map(str::parse).transpose();
     let invalid = |error: Invalid| error.to_string();
     let keys: Option<Keys> = parse(&change.keys).map_err(invalid)?;
     let revoked: Option<Keys> = parse(&change.revoked).map_err(invalid)?;
     if let Some(keys) = &keys {
-        store.replace(keys)?;
+        store.replace(keys).await?;
     }
     match &revoked {
-        Some(revoked) => store.revoke(revoked),
+        Some(revoked) => store.revoke(revoked).await,
         None => Ok(()),
     }
 }
 
 /// The keys of a node that keeps them itself.
-pub(crate) struct KeyStore<'a> {
-    app: &'a App,
-    tls: &'a Tls,
+#[derive(Clone)]
+pub(crate) struct KeyStore {
+    app: Arc<App>,
+    tls: Tls,
     folder: OwnFolder,
 }
 
-impl<'a> KeyStore<'a> {
+impl KeyStore {
     /// # Errors
     /// Says where else the key is.
-    pub(crate) fn of(app: &'a App) -> Result<Self, String> {
-        let tls = app.context.node.tls.as_ref().ok_or("it has no key")?;
+    pub(crate) fn of(app: &Arc<App>) -> Result<Self, String> {
+        let tls = app.context.node.tls.clone().ok_or("it has no key")?;
         let folder = OwnFolder::of(&app.settings.environment).ok_or("it has no home folder")?;
         folder.check_key(&app.settings)?;
+        let app = Arc::clone(app);
         Ok(Self { app, tls, folder })
     }
 
     /// Accepts these keys and no others from now on.
-    pub(crate) fn replace(&self, keys: &Keys) -> Result<(), String> {
-        let _guard = self.app.key_change.lock();
-        self.replace_locked(keys)
+    pub(crate) async fn replace(&self, keys: &Keys) -> Result<(), String> {
+        self.change(keys, Self::replace_locked).await
+    }
+
+    /// Has nodes with one of these keys learn that it is revoked for ever. This node uses them no more, if it has others.
+    pub(crate) async fn revoke(&self, revoked: &Keys) -> Result<(), String> {
+        self.change(revoked, Self::revoke_locked).await
+    }
+
+    /// A change writes files, so it runs on a thread for which no other request waits.
+    async fn change(
+        &self,
+        keys: &Keys,
+        change: fn(&Self, &Keys) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let (store, keys) = (self.clone(), keys.clone());
+        let changed = spawn_blocking(move || {
+            let _guard = store.app.key_change.lock();
+            change(&store, &keys)
+        });
+        changed.await.map_err(|error| error.to_string())?
     }
 
     fn replace_locked(&self, keys: &Keys) -> Result<(), String> {
@@ -80,9 +102,7 @@ impl<'a> KeyStore<'a> {
         Ok(())
     }
 
-    /// Has nodes with one of these keys learn that it is revoked for ever. This node uses them no more, if it has others.
-    pub(crate) fn revoke(&self, revoked: &Keys) -> Result<(), String> {
-        let _guard = self.app.key_change.lock();
+    fn revoke_locked(&self, revoked: &Keys) -> Result<(), String> {
         let all = self.folder.revoke(revoked).map_err(not_written)?;
         log::info!(target: LOG, "revoked: {}", revoked.id_list());
         let keys = self.tls.keys();
@@ -122,7 +142,7 @@ pub(crate) async fn watch(app: Arc<App>) {
         };
         let store = KeyStore::of(&app);
         let can_stay = store.is_ok() && tls.keys().ids().any(|id| found.ids().all(|it| it != id));
-        let Err(reason) = store.and_then(|store| store.revoke(&found)) else {
+        let Err(reason) = async { store?.revoke(&found).await }.await else {
             has_warned = false;
             continue;
         };

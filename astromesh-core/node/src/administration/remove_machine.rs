@@ -19,6 +19,7 @@ use maia::key::{Key, Keys};
 use maia::tokio::Tls;
 use maia::view::{Member, View};
 use serde::de::IgnoredAny;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The log target. Operators' filters name it, so it does not follow the module path.
@@ -41,7 +42,11 @@ pub(crate) async fn remove_machine(call: Call<'_>) -> HandlerResult {
     Ok(json(StatusCode::OK, &removal.map_err(conflict)?))
 }
 
-async fn remove(app: &App, mesh: &Membership, wanted: &RemovalRequest) -> Result<Removal, String> {
+async fn remove(
+    app: &Arc<App>,
+    mesh: &Membership,
+    wanted: &RemovalRequest,
+) -> Result<Removal, String> {
     let tls = app.context.node.tls.as_ref().ok_or(
         "a mesh without a key cannot shut anybody out: astromeshctl key new prints one for all its nodes (ASTROMESH_KEY)",
     )?;
@@ -84,7 +89,7 @@ async fn remove(app: &App, mesh: &Membership, wanted: &RemovalRequest) -> Result
     add_key(app, &store, &able, &old, &new).await?;
     // A machine may learn of the revocation from another one first, and then refuses a call with the old key.
     let answers = send_all(&Tls::new(&new), &able, &change(&new, Some(&old))).await;
-    let answers = [store.revoke(&old)].into_iter().chain(answers);
+    let answers = [store.revoke(&old).await].into_iter().chain(answers);
     let with_key = removal
         .machines
         .iter_mut()
@@ -108,7 +113,7 @@ async fn remove(app: &App, mesh: &Membership, wanted: &RemovalRequest) -> Result
 /// Gives `others` and this node the new key beside the old one. If a machine fails, all go back to the old key.
 async fn add_key(
     app: &App,
-    store: &KeyStore<'_>,
+    store: &KeyStore,
     others: &[&Member],
     old: &Keys,
     new: &Keys,
@@ -125,12 +130,12 @@ async fn add_key(
         }
     }
     if failed.is_empty() {
-        let Err(reason) = store.replace(&both) else {
+        let Err(reason) = store.replace(&both).await else {
             return Ok(());
         };
         failed.push(format!("{}: {reason}", app.name()));
         // The file is replaced if only its last sync has failed.
-        drop(store.replace(old));
+        drop(store.replace(old).await);
     }
     send_all(&tls, others, &change(old, None)).await;
     Err(format!(
