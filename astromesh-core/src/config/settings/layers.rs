@@ -126,8 +126,7 @@ impl Environment {
     /// The path of a file in the folder where a service of systemd keeps its data.
     pub(crate) fn state_file(&self, name: &str) -> Option<PathBuf> {
         let folders = self.get("STATE_DIRECTORY")?;
-        let first = folders.split(':').next()?;
-        Some(Path::new(first).join(name))
+        Some(env::split_paths(folders).next()?.join(name))
     }
 
     /// The path of a file in the node's own folder, if its configuration is there.
@@ -595,5 +594,21 @@ fn advice_for_variable(name: &str, known: &[&str]) -> String {
     match meant {
         Some(meant) => format!("did you mean \"{PREFIX}{meant}\"?"),
         None => format!("expected one of {}", known.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_directory_is_the_first_path_of_the_list() {
+        let first = if cfg!(windows) { r"C:\data" } else { "/data" };
+        let list = env::join_paths([first, "other"]).expect("they have no separator");
+        for value in [first, &list.to_string_lossy()] {
+            let environment = Environment::empty().with("STATE_DIRECTORY", value);
+            let expected = Path::new(first).join("file");
+            assert_eq!(environment.state_file("file"), Some(expected));
+        }
     }
 }
