@@ -9,6 +9,7 @@ mod events;
 #[cfg(target_os = "linux")]
 mod folder_faults;
 mod health;
+mod host_names;
 mod maintenance;
 #[cfg(target_os = "linux")]
 mod memory;

@@ -99,6 +99,8 @@ pub struct Settings {
     pub role: Name,
     /// The node's name: `spec.mesh.node_name` or `ASTROMESH_NODE_NAME`, else the host name. It is used without a mesh too.
     pub node_name: Name,
+    /// Whether that name follows the host name.
+    pub is_named_after_host: bool,
     /// The listener.
     pub api: Api,
     /// The services that this node runs.
@@ -440,8 +442,10 @@ impl Settings {
             mesh.config.requires_key = key.as_ref().is_some_and(|key| !key.accepts_plain);
             mesh.find_members &= mesh.config.requires_key;
         }
+        let is_generated = origin.is_generated();
         let mut settings = Self {
-            is_generated: origin.is_generated(),
+            is_generated,
+            is_named_after_host: environment.is_named_after_host(&file, is_generated),
             hidden_file_note: environment.hidden_file_note(&origin),
             warnings,
             system_warnings: Vec::new(),

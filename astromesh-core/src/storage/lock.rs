@@ -1,10 +1,10 @@
 //! The locks that keep two processes from storing their data in one folder.
 
-use std::fs::{File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::Path;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 const LOCK: &str = "lock";
 
@@ -41,6 +41,20 @@ impl FolderLock {
 /// [`io::ErrorKind::WouldBlock`] if another process has the folder.
 pub fn lock_folder(folder: &Path) -> io::Result<File> {
     lock_file(&folder.join(LOCK))
+}
+
+/// Takes the locks that the folder of a node has, without waiting. `None` if a process has one of them. It creates no file, because the
+/// user could not open a file of root.
+pub fn try_existing_locks(folder: &Path) -> Option<Vec<File>> {
+    let open = |name| File::options().write(true).open(folder.join(name));
+    let files: Vec<File> = LOCKS.into_iter().flat_map(open).collect();
+    let is_taken = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    (!files.iter().any(is_taken)).then_some(files)
+}
+
+/// When a node last started with this folder.
+pub(super) fn last_start(folder: &Path) -> Option<SystemTime> {
+    fs::metadata(folder.join(LOCK)).ok()?.modified().ok()
 }
 
 #[expect(clippy::disallowed_methods, reason = "it blocks its thread")]

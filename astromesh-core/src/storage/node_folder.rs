@@ -2,9 +2,11 @@
 //!
 //! It is below the folder that `--invite` and `--join` write. Nodes of one user, and machines that share a home folder, have one each.
 
+use crate::config::error::ConfigError;
 use crate::config::settings::Settings;
 use crate::storage::disk::{Folder, SystemFolder};
 use crate::storage::lock::{FolderLock, STOP_REQUEST};
+use crate::storage::owner::{self, Owner};
 use crate::storage::problems::Problems;
 use crate::storage::state_file::{State, StateFile, Stored, Writer};
 use crate::storage::usage_file;
@@ -13,18 +15,11 @@ use futures_util::future::join_all;
 use maia::Name;
 use maia::store::blocking;
 use parking_lot::Mutex;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The characters of a node's name that are not in the name of its folder.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-
-/// The longest name of a folder that each system permits, without the beginning.
-const MAX_NAME_BYTES: usize = 200;
 
 /// How soon the node notices that somebody has deleted a file which it could not read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,6 +31,8 @@ pub struct NodeFolder {
     /// `None` if the environment names no folder.
     path: Option<PathBuf>,
     files: Option<Arc<dyn Folder>>,
+    first_name: Option<Name>,
+    is_new: bool,
     usage_file: Option<PathBuf>,
     /// What to do if the folder is not writable.
     advice: String,
@@ -52,49 +49,61 @@ struct Users {
     is_closed: bool,
 }
 
-/// The name of the folder that a node with this name makes.
-pub fn node_folder_name(name: &Name) -> String {
-    let mut name = utf8_percent_encode(name.as_str(), ESCAPED).to_string();
-    name.truncate(MAX_NAME_BYTES);
-    format!("node-{name}")
-}
-
-/// The folders of all nodes that have run in `parent`.
-pub fn node_folders(parent: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
-    let of_nodes = entries.filter(|it| it.file_name().to_string_lossy().starts_with("node-"));
-    let mut folders: Vec<_> = of_nodes
-        .map(|it| it.path())
-        .filter(|it| it.is_dir())
-        .collect();
-    folders.sort();
-    folders
-}
-
 impl NodeFolder {
-    /// Opens the folder of the node with these settings, and makes it if it is missing. It blocks. A folder that is not writable is a
-    /// [problem](Self::problems), and no error: the node can serve without it.
-    pub fn open(settings: &Settings) -> Self {
+    /// Opens the folder of the node with these settings, and makes it if it is missing. It blocks, and needs a runtime. A folder that is
+    /// not writable is a [problem](Self::problems), and no error: the node can serve without it.
+    ///
+    /// # Errors
+    /// If it is unclear which folder belongs to the node.
+    pub fn open(settings: &Settings) -> Result<Self, ConfigError> {
         let own_file = settings.environment.own_file().map(absolute);
-        let parent = own_file.as_deref().and_then(Path::parent);
-        let path = parent.map(|parent| parent.join(node_folder_name(&settings.node_name)));
-        let usage_file = settings.usage_file.clone();
-        let usage_file = usage_file.or_else(|| usage_file::default(settings, path.as_deref()));
-        let folder = Self {
-            files: path.clone().map(|path| Arc::new(SystemFolder(path)) as _),
-            usage_file: usage_file.as_deref().map(absolute),
-            advice: parent.map_or_else(String::new, |parent| advice(settings, parent)),
-            path,
-            ..Self::default()
+        let Some(parent) = own_file.as_deref().and_then(Path::parent) else {
+            return Ok(Self {
+                usage_file: usage_file::find(settings, None).as_deref().map(absolute),
+                ..Self::default()
+            });
         };
-        if let Some(files) = &folder.files {
-            // An interrupted command may have left one.
-            drop(files.remove(STOP_REQUEST));
-            folder.problems.find_set_aside(&**files, "", "its data");
+        let (name, environment) = (&settings.node_name, &settings.environment);
+        let owner = Owner::new(name, settings.is_named_after_host, environment);
+        let mut path = owner.find_folder(parent)?;
+        let folder = loop {
+            let folder = Self::at(path, parent, settings);
+            if !(folder.lock()).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+                break folder;
+            }
+            // Containers that start together on one volume may have chosen the same folder.
+            path = owner.find_folder(parent)?;
+            if folder.path() == Some(&path) {
+                break folder;
+            }
+        };
+        let (file, stored) = folder.state_file(owner::FILE, "the owner of its folder");
+        if folder.is_locked() || stored.is_missing() {
+            file.set(&owner);
         }
-        // The problems have the error.
-        drop(folder.lock());
-        folder
+        let first_name = folder.path().map(|path| owner.first_name(path));
+        Ok(Self {
+            first_name: first_name.and_then(|name| Name::new(&name).ok()),
+            ..folder
+        })
+    }
+
+    fn at(path: PathBuf, parent: &Path, settings: &Settings) -> Self {
+        let (files, problems) = (SystemFolder(path.clone()), Problems::default());
+        // An interrupted command may have left one.
+        drop(files.remove(STOP_REQUEST));
+        problems.find_set_aside(&files, "", "its data");
+        Self {
+            is_new: !path.exists(),
+            usage_file: usage_file::find(settings, Some(&path))
+                .as_deref()
+                .map(absolute),
+            advice: advice(settings, parent),
+            path: Some(path),
+            files: Some(Arc::new(files)),
+            problems: Arc::new(problems),
+            ..Self::default()
+        }
     }
 
     /// A locked folder with these files.
@@ -111,6 +120,16 @@ impl NodeFolder {
     /// Where it is. `None` if the node has none.
     pub fn path(&self) -> Option<&Path> {
         self.path.as_deref()
+    }
+
+    /// The name of the node that made it. It differs from the present name after a change of the host name.
+    pub fn first_name(&self) -> Option<&Name> {
+        self.first_name.as_ref()
+    }
+
+    /// Whether it did not exist before this start.
+    pub fn is_new(&self) -> bool {
+        self.is_new
     }
 
     /// Its files. Only the process with the [lock](Self::lock) may change sessions and messages.
@@ -154,6 +173,11 @@ impl NodeFolder {
             users.lock = Some(Arc::clone(&lock));
         }
         Ok(lock)
+    }
+
+    /// Whether this process has the [lock](Self::lock).
+    pub fn is_locked(&self) -> bool {
+        self.users.lock().lock.is_some()
     }
 
     /// Reads the file `name`, which has `data`, such as "the revoked clients". It blocks. Call it within a runtime, which then does the writes.

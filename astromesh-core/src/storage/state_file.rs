@@ -141,6 +141,11 @@ impl<T: State> StateFile<T> {
         }
     }
 
+    /// Begins no further write.
+    pub fn close(&self) {
+        self.writer.iter().for_each(|writer| writer.close());
+    }
+
     /// Waits until all changes so far would survive a power failure.
     ///
     /// # Errors

@@ -1,13 +1,16 @@
-//! Where a node keeps its usage if no setting names a file.
+//! Where a node keeps its usage.
 
 use crate::config::settings::Settings;
 use std::path::{Path, PathBuf};
 
 const FILE: &str = "usage.json";
 
-/// The file is in the `folder` of the node. A service and a node of `--invite` or `--join` have it one level up, unless the node has counted
+/// Unless a setting names it, the file is in the `folder` of the node. A service and a node of `--invite` or `--join` have it one level up, unless the node has counted
 /// before it became one of these. Nodes have stored their usage in both places, so neither can change without a migration.
-pub(super) fn default(settings: &Settings, folder: Option<&Path>) -> Option<PathBuf> {
+pub(super) fn find(settings: &Settings, folder: Option<&Path>) -> Option<PathBuf> {
+    if settings.usage_file.is_some() {
+        return settings.usage_file.clone();
+    }
     let environment = &settings.environment;
     let above = environment.state_file(FILE);
     let above = above.or_else(|| environment.beside_own_file(&settings.origin, FILE));

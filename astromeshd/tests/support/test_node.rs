@@ -17,6 +17,7 @@ use tempfile::TempDir;
 #[must_use]
 pub(crate) struct TestNode {
     name: String,
+    is_named_after_host: bool,
     /// The sections of `spec` that are maps, with their keys and values.
     maps: BTreeMap<&'static str, Vec<String>>,
     /// The sections of `spec` that are lists, with their items.
@@ -38,6 +39,14 @@ impl TestNode {
         Self {
             name: name.to_owned(),
             ..Self::default()
+        }
+    }
+
+    /// The same without a chosen name, on a machine with this host name.
+    pub(crate) fn on_host(name: &str) -> Self {
+        Self {
+            is_named_after_host: true,
+            ..Self::new(name)
         }
     }
 
@@ -208,7 +217,10 @@ impl TestNode {
             config: Some(folder),
             ..Flags::default()
         };
-        let mut environment = Environment::empty().with("ASTROMESH_NODE_NAME", &self.name);
+        let mut environment = match self.is_named_after_host {
+            true => Environment::empty().on_host(&self.name),
+            false => Environment::empty().with("ASTROMESH_NODE_NAME", &self.name),
+        };
         for (name, value) in &self.variables {
             environment = environment.with(name, value);
         }

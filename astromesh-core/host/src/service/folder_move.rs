@@ -8,7 +8,7 @@ use super::error::{ServiceError, failed};
 use super::home::HomeNode;
 use super::revocations::{self, KEYS, REMOVED};
 use astromesh_core::config::settings::ServiceRecord;
-use astromesh_core::storage::{LOCKS, node_folder_name};
+use astromesh_core::storage::LOCKS;
 use astromesh_core::text::text_file;
 use maia::Name;
 use maia::store::Disk;
@@ -28,6 +28,8 @@ pub(super) struct FolderMove<'a> {
     name: Name,
     /// The entry that belongs to this node alone.
     node: PathBuf,
+    /// The entry that the service has used so far. It has another name if the host name has changed between their first starts.
+    service_node: PathBuf,
 }
 
 impl<'a> FolderMove<'a> {
@@ -36,20 +38,29 @@ impl<'a> FolderMove<'a> {
         service: &'a Path,
         disk: &'a Disk,
     ) -> Result<Self, ServiceError> {
-        let name = home.name()?;
-        let node = node_folder_name(&name).into();
+        let (name, owner) = home.owner()?;
+        let entry_in = |parent: &Path| {
+            // A folder whose owner is unclear stays, as those of other nodes do.
+            let folder = owner.find_folder(parent);
+            let folder = folder.unwrap_or_else(|_| owner.new_folder(parent));
+            PathBuf::from(folder.file_name().unwrap_or_default())
+        };
         Ok(Self {
             home,
             service,
             disk,
             name,
-            node,
+            node: entry_in(&home.folder),
+            service_node: entry_in(service),
         })
     }
 
     /// The folder of this node alone: below the home folder, and below that of the service.
     pub(super) fn node_folders(&self) -> (PathBuf, PathBuf) {
-        (self.source(&self.node), self.service.join(&self.node))
+        (
+            self.source(&self.node),
+            self.service.join(&self.service_node),
+        )
     }
 
     /// The folders of the other nodes in the home folder.
@@ -61,6 +72,12 @@ impl<'a> FolderMove<'a> {
 
     /// Gives the service all that it lacks, and the revocations. It changes nothing in the home folder.
     pub(super) fn copy(&self) -> Result<(), ServiceError> {
+        let (home_node, earlier) = self.node_folders();
+        let service_node = self.service.join(&self.node);
+        if home_node.exists() && earlier.exists() && !service_node.exists() {
+            let renamed = fs::rename(&earlier, &service_node);
+            renamed.map_err(|error| failed("rename", &earlier, &error))?;
+        }
         let mut missing = Vec::new();
         for entry in self.top_entries()? {
             // The mark is about the key beside it.
@@ -73,7 +90,6 @@ impl<'a> FolderMove<'a> {
         // On a full disk, this frees the space. The next attempt removes the folder too.
         drop(self.disk.remove_folder(&staging));
         copied?;
-        let (home_node, service_node) = self.node_folders();
         revocations::merge_of_mesh(&home_node, &service_node)?;
         revocations::merge(&self.home.folder, self.service)
     }

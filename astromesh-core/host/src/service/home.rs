@@ -3,6 +3,7 @@
 use super::configuration::Configuration;
 use super::error::ServiceError;
 use astromesh_core::config::settings::{Environment, ServiceRecord};
+use astromesh_core::storage::Owner;
 use maia::Name;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,8 +16,9 @@ pub(super) struct HomeNode {
     pub(super) folder: PathBuf,
     /// `ASTROMESH_NODE_NAME`, which the service does not inherit.
     pub(super) given_name: Option<String>,
-    /// The name without that variable, and without one in the folder.
-    pub(super) default_name: String,
+    /// The name in the configuration of the machine.
+    pub(super) machine_name: Option<String>,
+    pub(super) host_name: String,
 }
 
 impl HomeNode {
@@ -38,23 +40,27 @@ impl HomeNode {
         let of_machine = Configuration::read(Path::new("/etc/astromesh"))
             .ok()
             .flatten();
-        let name = of_machine.and_then(|it| it.node_name());
         Some(Self {
             folder: folder.clone(),
             given_name: environment.get("ASTROMESH_NODE_NAME").map(str::to_owned),
-            default_name: name.unwrap_or_else(|| sysinfo::System::host_name().unwrap_or_default()),
+            machine_name: of_machine.and_then(|it| it.node_name()),
+            host_name: sysinfo::System::host_name().unwrap_or_default(),
         })
     }
 
-    pub(super) fn name(&self) -> Result<Name, ServiceError> {
+    /// The name of the node, and the node as the owner of a folder.
+    pub(super) fn owner(&self) -> Result<(Name, Owner), ServiceError> {
         let configured = Configuration::read(&self.folder)?.and_then(|it| it.node_name());
-        let name = self.given_name.as_ref().or(configured.as_ref());
-        Name::new(name.unwrap_or(&self.default_name)).map_err(|error| {
+        let chosen = [&self.given_name, &configured, &self.machine_name];
+        let chosen = chosen.into_iter().flatten().next();
+        let name = Name::new(chosen.unwrap_or(&self.host_name)).map_err(|error| {
             ServiceError(format!(
                 "the name of the node is not valid: {}; set ASTROMESH_NODE_NAME",
                 error.reason()
             ))
-        })
+        })?;
+        let owner = Owner::new(&name, chosen.is_none(), &Environment::empty());
+        Ok((name, owner))
     }
 
     /// A node moves once. A second move would bring back what the operator has deleted from the service since then.

@@ -2,8 +2,8 @@
 
 use super::error::{ServiceError, failed};
 use super::step::System;
-use astromesh_core::storage::{LOCKS, STOP_REQUEST};
-use std::fs::{self, File, TryLockError};
+use astromesh_core::storage::{STOP_REQUEST, try_existing_locks};
+use std::fs::{self, File};
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const CONFIRM_SECONDS: u32 = 10;
 const STOP_SECONDS: u32 = 90;
 
 pub(super) fn is_in_use(node_folder: &Path) -> bool {
-    try_lock(node_folder).is_none()
+    try_existing_locks(node_folder).is_none()
 }
 
 /// Has the node shut down gracefully if it runs. No node stores data in the folder until the result is dropped.
@@ -24,7 +24,7 @@ pub(super) fn stop_and_lock(
 ) -> Result<Vec<File>, ServiceError> {
     let request = node_folder.join(STOP_REQUEST);
     drop(fs::remove_file(&request));
-    let mut locks = try_lock(node_folder);
+    let mut locks = try_existing_locks(node_folder);
     if locks.is_none() {
         File::create_new(&request).map_err(|error| failed("write", &request, &error))?;
     }
@@ -33,7 +33,7 @@ pub(super) fn stop_and_lock(
             break;
         }
         system.sleep(Duration::from_secs(1));
-        locks = try_lock(node_folder);
+        locks = try_existing_locks(node_folder);
     }
     drop(fs::remove_file(&request));
     locks.ok_or_else(|| {
@@ -42,12 +42,4 @@ pub(super) fn stop_and_lock(
             node_folder.display()
         ))
     })
-}
-
-/// `None` if a process has one of the locks. It creates no file, because the user could not open a file of root.
-fn try_lock(node_folder: &Path) -> Option<Vec<File>> {
-    let open = |name| File::options().write(true).open(node_folder.join(name));
-    let files: Vec<File> = LOCKS.into_iter().flat_map(open).collect();
-    let is_taken = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-    (!files.iter().any(is_taken)).then_some(files)
 }

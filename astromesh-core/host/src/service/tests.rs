@@ -84,7 +84,8 @@ impl Machine {
             home: HomeNode {
                 folder: root.path().join("ana's home"),
                 given_name: None,
-                default_name: "desk".to_owned(),
+                machine_name: Some("desk".to_owned()),
+                host_name: "host".to_owned(),
             },
             key: new_key(),
             manager: Manager {
@@ -393,9 +394,25 @@ fn a_key_that_either_copy_has_revoked_is_not_used() {
 }
 
 #[test]
+fn a_node_moves_with_its_folder_after_a_change_of_the_host_name() {
+    let mut machine = Machine::new(Plan::systemd);
+    machine.home.machine_name = None;
+    // Both have last run under the present host name, which is the only one that the service has had.
+    let owner = r#"{"name": "host"}"#;
+    machine.put_home("node-desk/owner.json", owner);
+    machine.put_service("node-host/owner.json", owner);
+    machine.put_service("node-host/drain.json", "of the service");
+    assert_eq!(machine.install().other_nodes, Vec::<PathBuf>::new());
+    let files = machine.in_service();
+    assert_eq!(files[SESSIONS], "a session");
+    assert_eq!(files["node-desk/drain.json"], "of the service");
+    assert!(!machine.plan.state_folder.join("node-host").exists());
+}
+
+#[test]
 fn a_node_whose_name_is_in_a_variable_can_follow_later() {
     let mut machine = Machine::new(Plan::systemd);
-    "host".clone_into(&mut machine.home.default_name);
+    machine.home.machine_name = None;
     assert_eq!(
         machine.install().other_nodes,
         [machine.home.folder.join("node-desk")]

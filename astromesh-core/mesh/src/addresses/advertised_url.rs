@@ -11,6 +11,7 @@
 
 use astromesh_core::config::settings::{MeshSettings, Settings};
 use astromesh_core::http::local_address::is_lost;
+use astromesh_core::identity::machine::is_physical;
 use astromesh_core::ticker::Ticker;
 use maia::tokio::dns;
 use maia::{Command, Handle, Host, Url, is_cable_address, may_be_called};
@@ -225,13 +226,6 @@ pub fn physical_addresses() -> Vec<IpAddr> {
     let mut addresses = addresses_of(is_physical);
     addresses.retain(IpAddr::is_ipv4);
     addresses
-}
-
-/// Whether an interface is not for containers and virtual machines.
-pub(crate) fn is_physical(name: &str) -> bool {
-    // On macOS, `bridge0` is for Thunderbolt cables, and those of virtual machines begin with `bridge100`.
-    const VIRTUAL: [&str; 6] = ["docker", "br-", "veth", "virbr", "vEthernet", "bridge1"];
-    !VIRTUAL.iter().any(|start| name.starts_with(start))
 }
 
 fn addresses_of(is_wanted: impl Fn(&str) -> bool) -> Vec<IpAddr> {

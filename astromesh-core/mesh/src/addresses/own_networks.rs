@@ -1,6 +1,6 @@
 //! The networks of this machine.
 
-use crate::addresses::advertised_url::is_physical;
+use astromesh_core::identity::machine::is_physical;
 use ipnet::Ipv4Net;
 use maia::is_cable_address;
 use std::net::IpAddr;

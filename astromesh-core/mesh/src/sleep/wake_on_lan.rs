@@ -4,8 +4,8 @@
 //! between.
 
 use crate::LOG;
-use crate::addresses::advertised_url::is_physical;
 use crate::addresses::own_networks::own_networks;
+use astromesh_core::identity::machine::is_physical;
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use std::io;
 use std::net::{IpAddr, UdpSocket};

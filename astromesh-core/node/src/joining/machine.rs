@@ -92,9 +92,9 @@ fn keeps_key(other: &Member, me: &Member, own: &MachineClient) -> bool {
 
 /// Whether `other` has the host name of this machine, and the better claim to it.
 fn keeps_name(other: &Member, me: &Member, own: &MachineClient) -> bool {
-    other.name() == me.name()
-        && other.release().is_some()
-        && own.yields_to(MachineClient::of_member(other).as_ref())
+    let client = MachineClient::of_member(other);
+    let name = (client.as_ref()).map_or(other.name(), |it| it.host_name(other.name()));
+    name == own.host_name(me.name()) && other.release().is_some() && own.yields_to(client.as_ref())
 }
 
 fn replace_key(app: &App, mesh: &Membership) {

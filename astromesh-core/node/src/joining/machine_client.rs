@@ -44,7 +44,9 @@ impl OwnClient {
             Stored::Whole(claim) => Some(claim),
             Stored::Missing | Stored::Damaged => node.folder.path().and_then(earliest_claim),
         };
+        let first_name = node.folder.first_name();
         let client = MachineClient {
+            first_name: first_name.filter(|name| **name != node.name).cloned(),
             tag: MachineTag::of(machine),
             claim: claim.unwrap_or(NameClaim::Unused),
             started: clock::unix_time().as_millis() as u64,

@@ -141,6 +141,22 @@ impl Environment {
         self.get(ROLE).is_some() || self.get(MESH_ENABLED).is_some()
     }
 
+    /// Whether the node runs in our image.
+    pub(crate) fn is_image(&self) -> bool {
+        self.get(DEFAULT_HOST).is_some()
+    }
+
+    /// Whether nobody has chosen the name of the node. The file that a container generates at each start has the host name in it.
+    pub(super) fn is_named_after_host(&self, file: &ConfigFile, is_generated: bool) -> bool {
+        match file.overridden_by(NODE_NAME) {
+            Some(layer) => layer == HOST_NAME,
+            None => {
+                let name = file.get(NODE_NAME).and_then(Value::into_string);
+                is_generated && name.is_some_and(|name| name == self.hostname)
+            }
+        }
+    }
+
     /// Says that `origin` hides the file in the node's own folder, if it does.
     pub(super) fn hidden_file_note(&self, origin: &Origin) -> Option<String> {
         let own_file = self.own_file.as_ref()?;
@@ -294,6 +310,11 @@ pub(super) const KEY_FILE: &str = "ASTROMESH_KEY_FILE";
 /// The image sets it, because nothing outside a container reaches its loopback. Unlike the other variables, it yields to the file.
 pub(super) const DEFAULT_HOST: &str = "ASTROMESH_DEFAULT_HOST";
 
+const NODE_NAME: &str = "spec.mesh.node_name";
+
+/// The layer that has the default of [`NODE_NAME`].
+const HOST_NAME: &str = "host name (ASTROMESH_NODE_NAME replaces it)";
+
 const SEEDS: &str = "ASTROMESH_SEEDS";
 
 /// The name of [`SEEDS`] in the documents of release 0.40.
@@ -309,7 +330,7 @@ const AUTOMATIC: usize = 6;
 const VARIABLES: [(&str, &str); 23] = [
     (ROLE, "metadata.name"),
     (MESH_ENABLED, "spec.mesh.enabled"),
-    ("ASTROMESH_NODE_NAME", "spec.mesh.node_name"),
+    ("ASTROMESH_NODE_NAME", NODE_NAME),
     (MESH_SEEDS, "spec.mesh.seeds"),
     (SEEDS, "spec.mesh.seeds"),
     ("ASTROMESH_PORT", "spec.api.port"),
@@ -410,11 +431,7 @@ pub(super) fn read(
         .and_then(Value::into_string)
         .unwrap_or_default();
     let hostname = environment.hostname.as_str().into();
-    file.set_default(
-        "host name (ASTROMESH_NODE_NAME replaces it)",
-        "spec.mesh.node_name",
-        hostname,
-    );
+    file.set_default(HOST_NAME, NODE_NAME, hostname);
     if let Some(host) = environment.get(DEFAULT_HOST) {
         file.set_default(DEFAULT_HOST, "spec.api.host", host.into());
     }

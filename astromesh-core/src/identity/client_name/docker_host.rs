@@ -3,14 +3,11 @@
 //! Their requests come from the gateway address of the container's network. A network that is created again may get another subnet, so
 //! that address does not identify them.
 
+use crate::identity::machine::is_in_container;
 use crate::storage::NodeFolder;
 use maia::view::Member;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
-
-/// Docker and Podman put one of these files into each container.
-const CONTAINER_MARKS: [&str; 2] = ["/.dockerenv", "/run/.containerenv"];
 
 /// The file with the first addresses of the host, in the folder of the node.
 const FILE: &str = "host.json";
@@ -32,8 +29,7 @@ impl DockerHost {
 
     /// Finds the host of the node that listens at `address`, and has this folder.
     pub fn find(address: IpAddr, folder: &NodeFolder) -> Self {
-        let is_in_container = CONTAINER_MARKS.iter().any(|mark| Path::new(mark).exists());
-        if !is_in_container || address.is_loopback() {
+        if !is_in_container() || address.is_loopback() {
             return Self::default();
         }
         let table = |name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();

@@ -4,6 +4,8 @@
 //! machine, with a tag from its own key. So a machine that joins changes nothing for those that are there, and a container that replaces
 //! another one under the same name finds what that one has stored.
 //!
+//! A machine whose host name changes keeps its client name, and publishes it.
+//!
 //! Two machines may have stored data under the same name before they were in one mesh. The tags show which machine owns the data. Only the
 //! renamed machine announces the new name for its tag. So while that machine is off, the other machine also sees its older batches.
 
@@ -39,6 +41,8 @@ pub enum NameClaim {
 /// A machine as a client, as its node publishes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MachineClient {
+    /// The name that its node had first, if it has another one now.
+    pub first_name: Option<Name>,
     /// The tag of its key.
     pub tag: MachineTag,
     /// Its claim to the name without a tag.
@@ -74,7 +78,7 @@ impl MachineClient {
 
     /// What a member has published. `None` for other programs.
     pub fn of_member(member: &Member) -> Option<Self> {
-        let mut parts = member.metadata().get(Self::METADATA)?.split('/');
+        let mut parts = member.metadata().get(Self::METADATA)?.splitn(4, '/');
         let tag = parts.next().filter(|tag| tag.len() == TAG_CHARS)?;
         let claim = match parts.next()? {
             "unused" => NameClaim::Unused,
@@ -85,12 +89,19 @@ impl MachineClient {
             tag: MachineTag(tag.to_owned()),
             claim,
             started: parts.next()?.parse().ok()?,
+            first_name: parts.next().and_then(|name| Name::new(name).ok()),
         })
+    }
+
+    /// The `NAME` in the client name of the machine, whose node has this name.
+    pub fn host_name<'a>(&'a self, node: &'a Name) -> &'a Name {
+        self.first_name.as_ref().unwrap_or(node)
     }
 
     /// The client name of the machine, whose node has this name.
     pub fn name(&self, node: &Name) -> ClientName {
-        ClientName::of_machine(node, (self.claim == NameClaim::Tagged).then_some(&self.tag))
+        let tag = (self.claim == NameClaim::Tagged).then_some(&self.tag);
+        ClientName::of_machine(self.host_name(node), tag)
     }
 
     /// Whether this machine leaves the name without a tag to another one with the same host name. `None` is a machine that publishes no claim.
@@ -112,7 +123,8 @@ impl fmt::Display for MachineClient {
             NameClaim::Since(since) => write!(f, "{tag}/{since}/{started}"),
             NameClaim::Unused => write!(f, "{tag}/unused/{started}"),
             NameClaim::Tagged => write!(f, "{tag}/tagged/{started}"),
-        }
+        }?;
+        (self.first_name.iter()).try_for_each(|name| write!(f, "/{name}"))
     }
 }
 
@@ -128,7 +140,7 @@ impl MachineClients {
         let mut clients = Self::default();
         for (machine, member) in machines {
             let name = machine.name(member.name());
-            let plain = ClientName::of_machine(member.name(), None);
+            let plain = ClientName::of_machine(machine.host_name(member.name()), None);
             let with_address = plain.with_tag(member.url().host());
             clients
                 .by_address
@@ -174,6 +186,7 @@ mod tests {
             tag: MachineTag(tag.repeat(TAG_CHARS)),
             claim,
             started: 7,
+            first_name: None,
         }
     }
 

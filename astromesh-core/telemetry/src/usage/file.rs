@@ -188,7 +188,8 @@ mod tests {
     fn start(home: &TempDir) -> Arc<UsageFile> {
         let environment = Environment::empty().with_own_file(home.path().join("runtime.yaml"));
         let settings = Settings::load(&Flags::default(), &environment).expect("a profile");
-        UsageFile::open(Arc::default(), Arc::new(NodeFolder::open(&settings)))
+        let folder = NodeFolder::open(&settings).expect("it is the only node");
+        UsageFile::open(Arc::default(), Arc::new(folder))
     }
 
     async fn stop(node: &Arc<UsageFile>) {

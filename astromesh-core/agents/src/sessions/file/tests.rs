@@ -30,7 +30,7 @@ fn start(home: &Path, change: impl FnOnce(&mut Settings)) -> Arc<SessionFile> {
     settings.limits.session_timeout = Duration::from_millis(HOUR);
     change(&mut settings);
     let sessions = ReplicatedStore::new(&settings.limits);
-    let folder = Arc::new(NodeFolder::open(&settings));
+    let folder = Arc::new(NodeFolder::open(&settings).expect("it has a name"));
     Arc::new(SessionFile::open(&folder, &Arc::new(sessions)))
 }
 
@@ -168,8 +168,8 @@ fn a_released_file_has_the_attempts_of_its_turns() {
     );
 }
 
-#[test]
-fn the_limits_hold_for_a_file() {
+#[tokio::test]
+async fn the_limits_hold_for_a_file() {
     let home = TempDir::new().expect("a folder");
     let header = |off| format!(r#"{{"written_at":{}}}"#, now() - off);
     let (old, new) = (line("old", HOUR / 2), line("new", 0));
@@ -219,8 +219,8 @@ async fn without_a_home_folder_sessions_are_in_memory() {
     assert!(!missing.exists());
 }
 
-#[test]
-fn a_session_is_as_old_as_its_last_line() {
+#[tokio::test]
+async fn a_session_is_as_old_as_its_last_line() {
     let home = TempDir::new().expect("a folder");
     let later = line("s", 0).replace("[1,1]", "[2,1]");
     let later = later.replacen('{', &format!(r#"{{"written_at":{},"#, now()), 1);
