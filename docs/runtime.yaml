@@ -44,7 +44,7 @@ spec:
     # for JSON.
     keep_alive: true
     # With "accepted", a node with a key also accepts nodes without one: for the time in which a mesh gets its first
-    # key. [ASTROMESH_PLAIN]
+    # key. It also lets a node that had a key start without one. [ASTROMESH_PLAIN]
     plain: rejected
 
   # All services are on unless the file turns them off.
@@ -73,7 +73,7 @@ spec:
     # Nodes with different names reject each other. To rename a running mesh, restart its nodes with both names
     # ("default,prod"), and then with the new one. [ASTROMESH_MESH_NAME]
     name: default
-    # The name that people see. The host name by default. [ASTROMESH_NODE_NAME]
+    # The name that people see. The host name by default.
     node_name: worker-1
     # The address at which other nodes call this one. By default the node finds it out. [ASTROMESH_ADVERTISE]
     advertise: http://10.0.0.7:8000

@@ -8,6 +8,7 @@ mod deletion;
 mod events;
 #[cfg(target_os = "linux")]
 mod folder_faults;
+mod folder_key;
 mod health;
 mod host_names;
 mod maintenance;

@@ -4,7 +4,8 @@ use astromesh_core::storage::{NodeFolder, StateFile};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-const FILE: &str = "models.json";
+/// The file with the models that this machine has had, in the folder of the node.
+pub const FILE: &str = "models.json";
 
 /// The most models that are remembered. If there are more, the deleted models are forgotten.
 const MAX_MODELS: usize = 4_096;

@@ -176,7 +176,8 @@ pub struct Api {
     pub tls: Option<CertificateFiles>,
     /// Whether streams have comments while a model is silent, so that proxies keep them open. A few clients take comments for JSON.
     pub keep_alive: bool,
-    /// With "accepted", a node with a key also accepts nodes without one: for the time in which a mesh gets its first key.
+    /// With "accepted", a node with a key also accepts nodes without one: for the time in which a mesh gets its first key. It also
+    /// lets a node that had a key start without one.
     pub plain: PlainNodes,
 }
 
@@ -422,7 +423,7 @@ impl Settings {
         let key = MeshKey::new(&api, &file, environment)?;
         if key.is_none() && api.plain == PlainNodes::Accepted {
             warnings.push(
-                "spec.api.plain (ASTROMESH_PLAIN) is ignored, because this node has no key: set ASTROMESH_KEY, or remove it"
+                "spec.api.plain (ASTROMESH_PLAIN) lets this node start without a key even if it had one: set ASTROMESH_KEY, or remove it"
                     .to_owned(),
             );
         }

@@ -2,20 +2,21 @@
 //!
 //! It is below the folder that `--invite` and `--join` write. Nodes of one user, and machines that share a home folder, have one each.
 
+use crate::clock;
 use crate::config::error::ConfigError;
 use crate::config::settings::Settings;
 use crate::storage::disk::{Folder, SystemFolder};
-use crate::storage::lock::{FolderLock, STOP_REQUEST};
+use crate::storage::lock::{FolderLock, LOCKS, STOP_REQUEST};
 use crate::storage::owner::{self, Owner};
-use crate::storage::problems::Problems;
+use crate::storage::problems::{Problems, stem};
 use crate::storage::state_file::{State, StateFile, Stored, Writer};
 use crate::storage::usage_file;
 use crate::ticker::Ticker;
 use futures_util::future::join_all;
 use maia::Name;
-use maia::store::blocking;
+use maia::store::{Disk, blocking};
 use parking_lot::Mutex;
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -215,6 +216,45 @@ impl NodeFolder {
         let writer = Arc::new(writer);
         self.users.lock().writers.push(Arc::clone(&writer));
         StateFile::new(writer)
+    }
+
+    /// Moves the data into a new folder beside this one, and returns its path. The files with the names in `kept` stay. The file `last` moves
+    /// when all others have, so it is still there after an interruption. It blocks. Call it before the parts of the node read their files.
+    ///
+    /// # Errors
+    /// If another process uses the folder, or a file cannot be moved.
+    pub fn set_aside(&self, kept: &[&str], last: &str) -> io::Result<PathBuf> {
+        let _lock = self.lock()?;
+        let (Some(path), Some(files)) = (&self.path, &self.files) else {
+            return Err(ErrorKind::NotFound.into());
+        };
+        let time = clock::timestamp().strftime("%Y-%m-%d-%H%M%S");
+        let name = path.file_name().unwrap_or_default().display();
+        let aside = path.with_file_name(format!("left-{time}-{name}"));
+        create(&aside)?;
+        let mut names = files.list()?;
+        let stays = |name: &str| {
+            let mut kept = kept.iter().chain(&[owner::FILE]);
+            LOCKS.contains(&name) || kept.any(|kept| stem(kept) == stem(name))
+        };
+        names.retain(|name| !stays(name) && name != last);
+        // The usage may be outside. It has the names of the clients.
+        let usage = self
+            .usage_file
+            .clone()
+            .filter(|it| it.parent() == path.parent() && it.exists());
+        let moved = usage
+            .into_iter()
+            .chain(names.iter().map(|it| files.path(it)));
+        let disk = Disk::default();
+        for from in moved.chain([files.path(last)]) {
+            let to = aside.join(from.file_name().unwrap_or_default());
+            fs::rename(&from, &to)?;
+            disk.sync_folder_of(&to)?;
+            disk.sync_folder_of(&from)?;
+            self.problems.remove_unreadable(&from);
+        }
+        Ok(aside)
     }
 
     /// The files whose content this node does not know, so that it cannot delete anything from them. It blocks.

@@ -46,7 +46,7 @@ async fn a_reload_adds_its_warnings_to_those_of_the_system_and_the_folder() {
     let lines = [
         "spare: few files",
         "spare: this node cannot write to its folder",
-        "spare: spec.api.plain (ASTROMESH_PLAIN) is ignored",
+        "spare: spec.api.plain (ASTROMESH_PLAIN) lets this node start",
         "spare: spec.api.plain has changed",
     ];
     assert_named(&mesh, &lines, FAILS).await;

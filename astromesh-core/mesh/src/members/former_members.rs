@@ -18,7 +18,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The file in the folder of the node. The first member makes it.
-const FILE: &str = "members.json";
+pub const FILE: &str = "members.json";
+
+const DATA: &str = "the former members";
+
+/// Stands for the id of the key if a node has left a mesh without one.
+const NO_KEY: &str = "none";
 
 /// The shortest time between two updates of the files. It is short, because the node may be killed right after a member has joined.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -50,7 +55,7 @@ struct Stored {
     members: Vec<Entry>,
     /// The members at the time of `mesh leave`.
     left_behind: Vec<Entry>,
-    /// The ids of the keys at that time, until the node returns to these members.
+    /// The ids of the keys at that time, until the node has a member again or another key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     former_keys: Vec<String>,
 }
@@ -88,7 +93,7 @@ impl State for Addresses {
 impl FormerMembers {
     /// Reads the members from before the start.
     pub(crate) fn load(settings: &Settings, mesh: &MeshSettings, folder: &NodeFolder) -> Self {
-        let (file, last) = folder.state_file::<Stored>(FILE, "the former members");
+        let (file, last) = folder.state_file::<Stored>(FILE, DATA);
         // A node of `--invite` or `--join` with a new folder has the revocations of the other folders.
         let parent = folder.path().and_then(Path::parent);
         let others = parent.filter(|_| is_own(settings)).map(node_folders);
@@ -117,12 +122,17 @@ impl FormerMembers {
         });
         file.assume(&stored);
         seeds_file.assume(&stored.addresses());
+        let keys = key_ids(settings.key.as_ref().map(|key| &key.keys));
         // Releases until 0.1.9 stored no ids. A node that has had no member since it left still has that key.
         if stored.former_keys.is_empty()
             && stored.members.is_empty()
             && !stored.left_behind.is_empty()
         {
-            stored.former_keys = key_ids(settings.key.as_ref().map(|key| &key.keys));
+            stored.former_keys.clone_from(&keys);
+        }
+        if !stored.follow_rotation(&keys) {
+            // The folder was not set aside, so it belongs to the new key. The next change of the key is a rotation.
+            (stored.former_keys, stored.left_behind) = Default::default();
         }
         Self {
             stored: Mutex::new(stored),
@@ -219,7 +229,7 @@ impl Stored {
             }
             has_others = true;
         }
-        if self.left_behind.len() < count_left_behind {
+        if has_others || self.left_behind.len() < count_left_behind {
             self.former_keys.clear();
         }
         self.members.retain(|entry| {
@@ -234,6 +244,16 @@ impl Stored {
             self.members.sort_by_key(|entry| now - entry.seen);
             self.members.truncate(MAX_ADDRESSES);
         }
+    }
+
+    /// After a leave, a key that the node has beside one of its former mesh is the next key of that mesh. Returns false if all are others.
+    fn follow_rotation(&mut self, key_ids: &[String]) -> bool {
+        let (former, new): (Vec<_>, Vec<_>) =
+            (key_ids.iter().cloned()).partition(|id| self.former_keys.contains(id));
+        if !former.is_empty() {
+            self.former_keys.extend(new);
+        }
+        self.former_keys.is_empty() || !former.is_empty()
     }
 
     fn add_absent(&mut self, entries: Vec<Entry>) {
@@ -333,6 +353,20 @@ impl Membership {
         self.former.store(&stored);
     }
 
+    /// Call this before the running node gets other keys.
+    ///
+    /// # Errors
+    /// If it has left its mesh, and the keys are those of another one. Only a start can set the data of the former mesh aside.
+    pub fn follow_rotation(&self, keys: &Keys) -> Result<(), String> {
+        let mut stored = self.former.stored.lock();
+        if !stored.follow_rotation(&key_ids(Some(keys))) {
+            let reason = "this node still has the data of the mesh that it has left: restart it to begin with the new key";
+            return Err(reason.to_owned());
+        }
+        self.former.store(&stored);
+        Ok(())
+    }
+
     /// Whether one of `keys` belongs to the mesh that this node has left.
     pub fn has_former_key(&self, keys: &Keys) -> bool {
         let stored = self.former.stored.lock();
@@ -341,7 +375,28 @@ impl Membership {
     }
 }
 
+/// A mesh that a node has left for good, and whose data its folder still has.
+#[derive(Debug)]
+pub struct FormerMesh {
+    key_ids: Vec<String>,
+}
+
+impl FormerMesh {
+    /// Reads it from the folder. `None` if the node has not left a mesh, or has had a member since.
+    pub fn read(folder: &NodeFolder) -> Option<Self> {
+        let key_ids = folder.state_file::<Stored>(FILE, DATA).1.ok()?.former_keys;
+        (!key_ids.is_empty()).then_some(Self { key_ids })
+    }
+
+    /// Whether it had one of these keys, or none if there are none.
+    pub fn has_key(&self, keys: Option<&Keys>) -> bool {
+        key_ids(keys).iter().any(|id| self.key_ids.contains(id))
+    }
+}
+
 fn key_ids(keys: Option<&Keys>) -> Vec<String> {
-    let ids = keys.into_iter().flat_map(Keys::ids);
-    ids.map(|id| id.to_string()).collect()
+    match keys {
+        Some(keys) => keys.ids().map(|id| id.to_string()).collect(),
+        None => vec![NO_KEY.to_owned()],
+    }
 }

@@ -230,6 +230,9 @@ fn replace_key(app: &App, tls: &Tls, keys: &Keys) -> Result<(), String> {
             log::warn!(target: LOG, "these nodes have none of the keys {ids}, and are lost: {names}");
         }
     }
+    if let Some(mesh) = &app.mesh {
+        mesh.follow_rotation(keys)?;
+    }
     tls.set_keys(keys);
     if let Some(mesh) = &app.mesh {
         mesh.announce_keys(keys);

@@ -6,7 +6,7 @@ use astromesh_mesh::{NodeContext, Phase};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-const FILE: &str = "drain.json";
+pub(crate) const FILE: &str = "drain.json";
 
 /// The drain in the folder of this node, if there is one.
 pub(crate) struct StoredDrain {
