@@ -19,6 +19,7 @@ use astromesh_core::config::agent::Agent;
 use astromesh_core::config::agent::folder::Folder;
 use astromesh_core::config::error::ConfigError;
 use astromesh_core::config::settings::{Origin, Settings};
+use astromesh_core::deletion::deletions::Deletions;
 use astromesh_core::http::response::{Response, error_response};
 use astromesh_core::http::{Pool, PoolSettings, Reach};
 use astromesh_core::identity::client_name::ClientName;
@@ -55,10 +56,13 @@ impl HostedAgents {
     ///
     /// # Errors
     /// A file cannot be read or is invalid, or the URL of the session store is.
-    pub fn load(settings: &Settings) -> Result<(Self, Option<Folder>), ConfigError> {
+    pub fn load(
+        settings: &Settings,
+        deletions: Arc<Deletions>,
+    ) -> Result<(Self, Option<Folder>), ConfigError> {
         let agents = Self {
             registry: ArcSwap::default(),
-            memory: Arc::new(AgentMemory::new(settings)?),
+            memory: Arc::new(AgentMemory::new(settings, deletions)?),
             ran_here: RecentSessions::default(),
             client: Pool::new(PoolSettings::new(Reach::Anywhere)),
             availability_changed: Notify::new(),

@@ -172,10 +172,12 @@ impl Agents {
             Err(response) if has_choice() => return Err(response),
             Ok(None) | Err(_) => None,
         };
-        let sessions = &self.hosted.memory.replicated;
-        deleted_turns::write(sessions, agent, &mut head.headers, |headers| {
-            session_name(headers, known).ok()?
-        });
+        deleted_turns::write(
+            &self.context.deletions,
+            agent,
+            &mut head.headers,
+            |headers| session_name(headers, known).ok()?,
+        );
         head.headers.remove(RUN_ID);
         head.headers.remove(IS_RESUMED);
         let bytes = match body {

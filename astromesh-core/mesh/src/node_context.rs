@@ -3,6 +3,7 @@
 use crate::{Lifecycle, LocalNode, Membership};
 use astromesh_core::config::settings::Settings;
 use astromesh_core::counters::NamedCounters;
+use astromesh_core::deletion::deletions::Deletions;
 use astromesh_core::http::body_limit::Bodies;
 use astromesh_core::storage::NodeFolder;
 use astromesh_telemetry::metrics::Metrics;
@@ -23,6 +24,8 @@ pub struct NodeContext {
     pub node: LocalNode,
     /// Where it stores its data.
     pub folder: Arc<NodeFolder>,
+    /// What was deleted.
+    pub deletions: Arc<Deletions>,
     /// `None` if the mesh is off.
     pub mesh: Option<Arc<Membership>>,
     /// Whether this node accepts requests.
@@ -45,12 +48,17 @@ pub struct NodeContext {
 
 impl NodeContext {
     /// The context of a node, and of the mesh that it has joined.
-    pub fn new(node: LocalNode, mesh: Option<Arc<Membership>>) -> Arc<Self> {
+    pub fn new(
+        node: LocalNode,
+        mesh: Option<Arc<Membership>>,
+        deletions: Arc<Deletions>,
+    ) -> Arc<Self> {
         let settings = Arc::clone(&node.settings);
         let rejected = Arc::<NamedCounters>::default();
         let bodies = Bodies::new(settings.limits.all_bodies_bytes, Arc::clone(&rejected));
         Arc::new(Self {
             folder: Arc::clone(&node.folder),
+            deletions,
             mesh,
             lifecycle: Lifecycle::default(),
             loads: Arc::clone(&node.loads),

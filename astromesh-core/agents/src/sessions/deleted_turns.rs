@@ -3,7 +3,7 @@
 //! A node that was off or cut off gets runs as soon as it is back, and tombstones only a moment later. Without this header, its model
 //! would see a deleted history in that moment, and the tombstone would then delete the new turn.
 
-use crate::sessions::replicated_store::ReplicatedStore;
+use astromesh_core::deletion::deletions::Deletions;
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_owner::SessionOwner;
@@ -16,13 +16,13 @@ pub(crate) const TOMBSTONES: HeaderName = HeaderName::from_static("x-astromesh-t
 
 /// Adds the header to a run, if its session or its client was deleted. `session` finds the name of the session.
 pub(crate) fn write(
-    sessions: &ReplicatedStore,
+    deletions: &Deletions,
     agent: &Label,
     headers: &mut HeaderMap,
     session: impl FnOnce(&HeaderMap) -> Option<String>,
 ) {
     // Finding the session means parsing the body.
-    if sessions.read_tombstones(Tombstones::is_empty) {
+    if deletions.read().is_empty() {
         return;
     }
     let mut data = vec![DataId::of_client(&ClientName::of_request(headers))];
@@ -30,7 +30,7 @@ pub(crate) fn write(
         let key = SessionOwner::of_run(headers).session_key(&session);
         data.push(DataId::of_session(agent.as_str(), &key));
     }
-    let tombstones = sessions.read_tombstones(|all| all.select(&data));
+    let tombstones = deletions.read().select(&data);
     if !tombstones.is_empty()
         && let Ok(text) = serde_json::to_string(&tombstones)
         && let Ok(text) = HeaderValue::from_str(&text)

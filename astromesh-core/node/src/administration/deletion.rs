@@ -143,7 +143,7 @@ async fn delete_everywhere(app: &App, data: DataToDelete) -> Outcome {
 
 /// Deletes data on all members, with a tombstone that comes after `tombstones` and after those of this node.
 async fn delete_after(app: &App, data: &DataToDelete, mut tombstones: Tombstones) -> Outcome {
-    let mut last = app.agents.tombstones().last();
+    let mut last = app.context.deletions.read().last();
     last.merge(tombstones.clone());
     tombstones.merge(last.next(data.id()));
     if let DataToDelete::Client(client) = data {
@@ -218,7 +218,7 @@ async fn ask(
 /// Deletes data on this node, and tells the sender what it must know: the last tombstone if the new one is not later, or, if it only
 /// exchanges tombstones, all that it lacks.
 async fn delete_for_node(app: &App, wanted: DeletionRequest) -> DeletionReceipt {
-    let known = app.agents.tombstones();
+    let known = app.context.deletions.all();
     let tombstones = if wanted.data.is_none() {
         wanted.tombstones.clone().merge(known)
     } else if known.last_number() >= wanted.tombstones.last_number() {
@@ -233,7 +233,7 @@ async fn delete_for_node(app: &App, wanted: DeletionRequest) -> DeletionReceipt 
 }
 
 async fn delete_with_receipt(app: &App, wanted: DeletionRequest) -> NodeDeletion {
-    let _guard = app.deletions.read().await;
+    let _guard = app.deleting.read().await;
     let data = wanted.data.clone();
     let mut deletion = delete_here(app, wanted).await;
     if let (None, Some(data)) = (&deletion.trouble, &data) {
@@ -281,7 +281,7 @@ async fn delete_here(app: &App, wanted: DeletionRequest) -> NodeDeletion {
     };
     let is_for_session = matches!(wanted.data, Some(DataToDelete::Session { .. }));
     let mut deletion = app.agents.delete(wanted).await;
-    let tombstones = app.agents.tombstones().of_clients();
+    let tombstones = app.context.deletions.all().of_clients();
     // Batches come first, because a running one adds to the usage.
     let batches = delete_batches(app, client.as_ref(), tombstones.clone()).await;
     app.requests.delete(tombstones.clone());
@@ -340,7 +340,7 @@ async fn delete_batches(
 
 /// Tells the members the hash of the tombstones that this node has.
 pub(crate) fn publish_hash(app: &App, mesh: &Membership) {
-    let hash = app.agents.tombstones_hash();
+    let hash = app.context.deletions.hash();
     if !hash.current().is_empty() {
         publish(mesh, HASH, hash.current());
     }
@@ -352,10 +352,10 @@ pub(crate) async fn follow(app: Arc<App>) {
     let mut exchange = mesh.map(|mesh| Exchange::new(OwnTombstones(&app), mesh));
     let (mut applied, mut next_try) = (String::new(), Instant::now());
     loop {
-        let own = app.agents.tombstones_hash();
+        let own = app.context.deletions.hash();
         // The last process may have ended in the middle of a deletion, or the disk may have failed.
         if own.current() != applied && Instant::now() >= next_try {
-            let _guard = app.deletions.write().await;
+            let _guard = app.deleting.write().await;
             match delete_here(&app, DeletionRequest::default()).await.trouble {
                 None => own.current().clone_into(&mut applied),
                 Some(_) => next_try = Instant::now() + RETRY_INTERVAL,
@@ -381,12 +381,12 @@ impl SharedList for OwnTombstones<'_> {
     const HASH: &'static str = HASH;
 
     fn hash(&self) -> ListHash {
-        self.0.agents.tombstones_hash()
+        self.0.context.deletions.hash()
     }
 
     async fn ask(&self, member: NodeId) -> Option<Tombstones> {
         let wanted = DeletionRequest {
-            tombstones: self.0.agents.tombstones(),
+            tombstones: self.0.context.deletions.all(),
             ..DeletionRequest::default()
         };
         let (_, receipt) = ask(self.0, AskedNodes::One(&member), &wanted).await.pop()?;

@@ -9,7 +9,6 @@ use crate::run::error::RunError;
 use crate::run::outcome::RunOutcome;
 use crate::run::reader::RunReader;
 use astromesh_core::api::{ChannelAnswer, RunRequest};
-use astromesh_core::deletion::tombstones::Tombstones;
 use astromesh_core::http::Body;
 use astromesh_core::http::response::{Response, unavailable};
 use astromesh_core::{clock, json_tree, random};
@@ -72,7 +71,6 @@ impl Agents {
         reply_to: Option<Value>,
         reserved: OwnedSemaphorePermit,
     ) {
-        let sessions = &self.hosted.memory.replicated;
         let message = Arc::new(Message {
             channel: channel.name.to_string(),
             agent: channel.settings.agent.to_string(),
@@ -82,7 +80,7 @@ impl Agents {
             headers: run_headers(&head.headers),
             accepted_at: clock::unix_time().as_secs(),
             data: channel.data_ids(&run),
-            last_tombstone: sessions.read_tombstones(Tombstones::last_number),
+            last_tombstone: self.context.deletions.read().last_number(),
             run,
         });
         self.channels.spool.add(&message);

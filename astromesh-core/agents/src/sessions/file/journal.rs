@@ -91,7 +91,7 @@ impl Journal {
         contents: Contents,
         store: &ReplicatedStore,
     ) -> Self {
-        store.remove_deleted(&store.add_tombstones(contents.tombstones.clone()));
+        store.remove_deleted(&store.deletions.add(contents.tombstones.clone()));
         let mut journal = Self {
             length: contents.length,
             obsolete: contents.obsolete,
@@ -113,7 +113,7 @@ impl Journal {
             };
             journal.sessions.insert(key, entry);
         }
-        journal.discard_deleted(&store.tombstones());
+        journal.discard_deleted(&store.deletions.all());
         journal
     }
 
@@ -220,7 +220,7 @@ impl Journal {
     ) -> io::Result<()> {
         for (key, session) in store.changed_after(self.revision) {
             // A deletion may not have reached the sessions in memory yet.
-            let deleted = store.read_tombstones(|all| last_deleted(all, &key, &session.turns));
+            let deleted = last_deleted(&store.deletions.read(), &key, &session.turns);
             self.append_session(&key, &session, deleted)?;
             self.revision = session.revision;
             after_each(self)?;
@@ -296,10 +296,10 @@ impl Journal {
 
     /// Appends the tombstones that the file lacks, and makes their lines obsolete. Returns the tombstones that it cannot append.
     pub(super) fn append_tombstones(&mut self, store: &ReplicatedStore) -> Tombstones {
-        if store.read_tombstones(|all| *all == self.tombstones) {
+        if *store.deletions.read() == self.tombstones {
             return Tombstones::default();
         }
-        let all = store.tombstones();
+        let all = store.deletions.all();
         let new = self.tombstones.clone().merge(all.clone());
         if !new.is_empty() {
             self.discard_deleted(&new);

@@ -96,7 +96,8 @@ impl Node {
         for data in data {
             let new = self
                 .store
-                .add_tombstones(self.store.tombstones().next(data));
+                .deletions
+                .add(self.store.deletions.all().next(data));
             self.store.remove_deleted(&new);
         }
         self.writer.save().is_ok()
@@ -266,7 +267,7 @@ fn check(
         if has_passed(turn.deleted) {
             assert_eq!(count, 0, "{case}: the deleted turn {number} is back");
             assert!(
-                !has_file || !node.store.tombstones().is_empty(),
+                !has_file || !node.store.deletions.all().is_empty(),
                 "{case}: the tombstone is lost"
             );
         } else if has_passed(kept_from(turn)) && !has_passed(turn.released) && !is_trimmed {

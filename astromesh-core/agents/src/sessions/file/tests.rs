@@ -106,11 +106,11 @@ async fn tombstones_outlive_the_sessions() {
     let gateway = |settings: &mut Settings| settings.services.clear();
     let node = start(home.path(), gateway);
     let tombstones = Tombstones::default().next(DataId::of_session("ana", "s"));
-    node.sessions.add_tombstones(tombstones.clone());
+    node.sessions.deletions.add(tombstones.clone());
     node.stop().await;
     drop(node);
     let node = start(home.path(), gateway);
-    assert_eq!(node.sessions.tombstones(), tombstones);
+    assert_eq!(node.sessions.deletions.all(), tombstones);
     node.sessions.merge(&SessionKey::of_client("s"), turns());
     assert!(node.sessions.all().is_empty(), "another node was off");
 }
@@ -124,8 +124,8 @@ fn ids(node: &SessionFile) -> Vec<String> {
 
 async fn delete(node: &Arc<SessionFile>, session: &str) -> io::Result<()> {
     let data = DataId::of_session("ana", session);
-    let tombstone = node.sessions.tombstones().next(data);
-    node.sessions.add_tombstones(tombstone.clone());
+    let tombstone = node.sessions.deletions.all().next(data);
+    node.sessions.deletions.add(tombstone.clone());
     node.sessions.remove_deleted(&tombstone);
     node.save().await
 }
@@ -332,14 +332,14 @@ async fn a_deletion_that_is_not_stored_is_an_error() {
     folder.set_fault(Fault::FullFrom(0));
     let sessions = (0..1_000).map(|number| DataId::of_session("ana", &number.to_string()));
     let tombstones = sessions.map(|data| Tombstones::default().next(data));
-    node.sessions.add_tombstones(tombstones.collect());
+    node.sessions.deletions.add(tombstones.collect());
     let error = delete(&node, "s").await.expect_err("no room is left");
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert!(!has_text(&folder.files(), "Lisbon"));
     folder.set_fault(Fault::None);
     node.save().await.expect("there is room again");
     let next = start_in(&folder, &HttpLimits::default());
-    assert_eq!(next.sessions.tombstones(), node.sessions.tombstones());
+    assert_eq!(next.sessions.deletions.all(), node.sessions.deletions.all());
 }
 
 #[tokio::test(start_paused = true)]
@@ -415,7 +415,7 @@ async fn a_deletion_erases_the_turns_that_only_the_file_still_has() {
     assert!(has_text(&folder.files(), "my diagnosis"));
 
     let tombstone = Tombstones::default().next(DataId::of_client(&"eve".into()));
-    node.sessions.add_tombstones(tombstone.clone());
+    node.sessions.deletions.add(tombstone.clone());
     assert_eq!(node.sessions.remove_deleted(&tombstone), 0);
     node.save().await.expect("it needs no room");
     assert!(!has_text(&folder.files(), "my diagnosis"));

@@ -231,7 +231,7 @@ impl Writer {
     /// `written` gets the bytes that have reached the disk.
     fn replace(&self, written: &mut u64) -> io::Result<()> {
         self.folder.remove(NEXT_NAME)?;
-        let mut next = Journal::create(&self.folder, NEXT_NAME, self.store.tombstones())?;
+        let mut next = Journal::create(&self.folder, NEXT_NAME, self.store.deletions.all())?;
         next.append_turns_with(&self.store, |next| {
             if next.length() - *written >= COMPACTION_STEP_BYTES {
                 next.file()?.sync()?;

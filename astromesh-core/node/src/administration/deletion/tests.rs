@@ -76,7 +76,7 @@ async fn a_deletion_comes_after_the_tombstones_that_its_node_lacks() {
     let deleted = timeout(HANG_TIMEOUT, deleting).await;
     deleted.expect("both nodes confirm it");
     for node in [&desk, &pi] {
-        assert!(node.app.agents.tombstones().number(&forget("eve").id()) > ahead);
+        assert!(node.app.context.deletions.all().number(&forget("eve").id()) > ahead);
     }
 }
 
@@ -86,7 +86,7 @@ async fn a_tombstone_is_on_the_disk_when_it_is_confirmed() {
     let node = start("desk", home.path(), &[]).await;
     let answer = send(&node, Method::DELETE, "/v1/agents/ana/sessions/s", None).await;
     assert_eq!(answer.status, 200);
-    let tombstones = serde_json::to_string(&node.app.agents.tombstones()).expect("it is JSON");
+    let tombstones = serde_json::to_string(&node.app.context.deletions.all()).expect("it is JSON");
     assert!(tombstones.contains("session"));
     assert!(has_text(home.path(), &tombstones));
 }
@@ -128,7 +128,7 @@ async fn usage_is_deleted_on_a_full_disk() {
     let stored = &stored.app.models.usage;
     let rows = stored.read(2).rows;
     assert!(rows.iter().map(|row| &row.client).eq(["ben"]), "{rows:?}");
-    assert_eq!(stored.deleted(), node.app.agents.tombstones());
+    assert_eq!(stored.deleted(), node.app.context.deletions.all());
 }
 
 #[tokio::test]
@@ -152,8 +152,7 @@ async fn a_node_that_was_off_deletes_the_background_runs_of_a_deleted_client() {
     let has_tombstone = || {
         laptop
             .app
-            .agents
-            .tombstones()
+            .context.deletions.all()
             .number(&forget("machine:laptop").id())
             > 0
     };
