@@ -145,6 +145,11 @@ impl Tombstones {
         Self(found.collect())
     }
 
+    /// The data for which there are tombstones.
+    pub fn ids(&self) -> impl Iterator<Item = &DataId> {
+        self.0.keys()
+    }
+
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -5,6 +5,7 @@
 //! the channel's secret. A client does not know it, so no header and no `session_id` of a client leads to such a session:
 //! any other text in the header is just another owner.
 
+use data_encoding::HEXLOWER;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use maia::Label;
 use ring::hmac;
@@ -68,8 +69,7 @@ impl SessionOwner {
 /// The HMAC-SHA256 of `message`, in hexadecimal.
 pub fn hmac_digits(key: &[u8], message: &[u8]) -> String {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message);
-    let bytes = tag.as_ref().iter();
-    bytes.map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(tag.as_ref())
 }
 
 #[cfg(test)]

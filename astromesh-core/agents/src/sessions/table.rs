@@ -6,9 +6,12 @@
 
 use crate::run::history_message::text_bytes;
 use crate::run::session_key::SessionKey;
+use crate::sessions::deletion_index::DeletionIndex;
 use crate::sessions::last_use::LastUse;
 use crate::sessions::turn_list::{TurnId, TurnList};
 use astromesh_core::config::settings::HttpLimits;
+use astromesh_core::deletion::tombstones::Tombstones;
+use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::identity::session_id::is_minted;
 use maia::NodeId;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -22,6 +25,9 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// How many evicted sessions are remembered, by a hash of their keys.
 const REMEMBERED_EVICTIONS: usize = 50_000;
+
+/// How many removed sessions are listed for the file between two syncs. After more, it compares all sessions.
+const LISTED_REMOVALS: usize = 10_000;
 
 /// A session in memory.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +61,10 @@ pub(super) struct SessionTable {
     single_runs: Class,
     conversations: Class,
     by_revision: BTreeMap<u64, Arc<SessionKey>>,
+    by_data: DeletionIndex,
     revision: u64,
+    /// The sessions that were removed since [`take_removed`](Self::take_removed). `None` if nobody asks, or if there were too many.
+    removed: Option<Vec<Arc<SessionKey>>>,
     /// The evicted sessions whose ids clients have chosen, and their order. The form of any other id says that it has had a turn.
     evicted: HashSet<u64>,
     eviction_order: VecDeque<u64>,
@@ -85,7 +94,9 @@ impl SessionTable {
             single_runs: Class::default(),
             conversations: Class::default(),
             by_revision: BTreeMap::new(),
+            by_data: DeletionIndex::default(),
             revision: 0,
+            removed: None,
             evicted: HashSet::new(),
             eviction_order: VecDeque::new(),
         }
@@ -98,7 +109,9 @@ impl SessionTable {
     /// Changes a session, or begins one, and evicts others if it needs their room. A session without turns is removed, and so is an
     /// expired one.
     pub(super) fn change(&mut self, key: &SessionKey, change: impl FnOnce(&mut Session)) {
-        let (key, mut session) = self.remove(key).unwrap_or_else(|| {
+        let earlier = self.take(key);
+        let before = earlier.as_ref().map(|(_, session)| clients(session));
+        let (key, mut session) = earlier.unwrap_or_else(|| {
             let session = Session {
                 first_revision: self.revision + 1,
                 ..Session::default()
@@ -112,8 +125,18 @@ impl SessionTable {
         let bytes = memory(&key, &session.turns);
         if session.turns.is_empty() || session.turns.age() >= self.timeout || bytes > self.capacity
         {
+            if let Some(before) = before {
+                self.record_removal(&key, session.first_revision, &before);
+            }
             return;
         }
+        let after = clients(&session);
+        (self.by_data).update(
+            &key,
+            session.first_revision,
+            before.as_deref(),
+            Some(&after),
+        );
         let entry = Entry {
             last_use: session.turns.last_use(),
             bytes,
@@ -131,7 +154,49 @@ impl SessionTable {
         self.evict();
     }
 
-    pub(super) fn remove(&mut self, key: &SessionKey) -> Option<Snapshot> {
+    pub(super) fn remove(&mut self, key: &SessionKey) {
+        if let Some((key, session)) = self.take(key) {
+            self.record_removal(&key, session.first_revision, &clients(&session));
+        }
+    }
+
+    fn record_removal(
+        &mut self,
+        key: &Arc<SessionKey>,
+        first_revision: u64,
+        clients: &[ClientName],
+    ) {
+        self.by_data
+            .update(key, first_revision, Some(clients), None);
+        self.removed
+            .take_if(|removed| removed.len() == LISTED_REMOVALS);
+        if let Some(removed) = &mut self.removed {
+            removed.push(Arc::clone(key));
+        }
+    }
+
+    /// The sessions that were removed since the last call. They may have begun again. `None` if that is not known.
+    pub(super) fn take_removed(&mut self) -> Option<Vec<Arc<SessionKey>>> {
+        self.removed.replace(Vec::new())
+    }
+
+    /// The sessions by the ids with which they are deleted.
+    pub(super) fn find(&self, tombstones: &Tombstones) -> Vec<Snapshot> {
+        let keys = self.by_data.find(tombstones).into_iter();
+        keys.map(|key| self.snapshot(&key)).collect()
+    }
+
+    /// How many sessions cannot be found by the name of a client.
+    pub(super) fn unnamed(&self) -> u64 {
+        self.by_data.unnamed()
+    }
+
+    fn snapshot(&self, key: &Arc<SessionKey>) -> Snapshot {
+        (Arc::clone(key), Arc::clone(&self.entries[key].session))
+    }
+
+    /// Takes a session out for a change or a removal. It stays in `by_data`.
+    fn take(&mut self, key: &SessionKey) -> Option<Snapshot> {
         let (key, entry) = self.entries.remove_entry(key)?;
         let (revision, weight) = (entry.session.revision, self.weight(&entry));
         let class = self.class(&entry);
@@ -210,8 +275,7 @@ impl SessionTable {
     /// The sessions that have changed after this revision, in that order.
     pub(super) fn changed_after(&self, revision: u64) -> Vec<Snapshot> {
         let keys = self.by_revision.range(revision + 1..);
-        keys.map(|(_, key)| (Arc::clone(key), Arc::clone(&self.entries[key].session)))
-            .collect()
+        keys.map(|(_, key)| self.snapshot(key)).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -223,6 +287,11 @@ impl SessionTable {
         let bytes = self.entries.values().map(|entry| entry.bytes);
         (self.entries.len(), bytes.sum())
     }
+}
+
+fn clients(session: &Session) -> Vec<ClientName> {
+    let clients = session.turns.clients();
+    clients.map(|(client, _)| client.clone()).collect()
 }
 
 /// The memory that a session takes, about. Keys and small messages count too, or many of them would exceed the limit.
@@ -238,7 +307,8 @@ fn memory(key: &SessionKey, turns: &TurnList) -> usize {
 mod tests {
     use super::*;
     use crate::run::history_message::HistoryMessage;
-    use astromesh_core::identity::client_name::ClientName;
+    use astromesh_core::deletion::tombstones::DataId;
+    use maia::Rng;
 
     fn table(sessions: usize) -> SessionTable {
         SessionTable::new(&HttpLimits {
@@ -269,6 +339,49 @@ mod tests {
         (0..100)
             .filter(|it| table.get(&key(*it)).is_some())
             .collect()
+    }
+
+    #[test]
+    fn the_index_and_the_removals_follow_each_change() {
+        let (mut table, mut rng) = (table(6), Rng::from_seed(1));
+        let clients = ["ana", "ben", "eve"].map(ClientName::from);
+        assert_eq!(table.take_removed(), None);
+        for _ in 0..2_000 {
+            let (before, key) = (kept(&table, named), named(rng.below(10)));
+            match rng.below(4) {
+                0 => table.remove(&key),
+                1 => table.change(&key, |session| session.turns.keep_last(rng.below(2))),
+                _ => table.change(&key, |session| {
+                    let (client, turn) =
+                        (&clients[rng.below(3)], vec![HistoryMessage::new(&"text")]);
+                    session.turns.push(1, client, TurnId::default(), turn);
+                }),
+            }
+            let removed = table.take_removed().expect("they are few");
+            let gone = before
+                .into_iter()
+                .map(named)
+                .filter(|key| table.get(key).is_none());
+            assert!(gone.eq(removed.iter().map(|key| (**key).clone())));
+
+            let found = |data| {
+                let found = table.find(&Tombstones::default().next(data)).into_iter();
+                HashSet::<_>::from_iter(found.map(|(key, _)| key))
+            };
+            let all = table.changed_after(0);
+            let own = all.iter().filter(|(other, _)| **other == key);
+            let own = own.map(|(key, _)| Arc::clone(key)).collect();
+            assert_eq!(found(DataId::of_session("ana", &key.id)), own);
+            for client in &clients {
+                let own = all
+                    .iter()
+                    .filter(|(_, it)| super::clients(it).contains(client));
+                let own = own.map(|(key, _)| Arc::clone(key)).collect();
+                assert_eq!(found(DataId::of_client(client)), own);
+            }
+        }
+        (0..=LISTED_REMOVALS + 6).for_each(|number| add_turn(&mut table, &unnamed(number)));
+        assert_eq!(table.take_removed(), None);
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub(super) struct Journal {
     sessions: HashMap<SessionKey, IndexEntry>,
     /// The file has the changes of the sessions up to this revision.
     revision: u64,
+    /// Whether it has had all removals of the store, which then only lists the new ones.
+    follows_removals: bool,
     /// The tombstones in the file.
     tombstones: Tombstones,
     /// Lines to erase, once the lines that replace them are durable.
@@ -113,7 +115,10 @@ impl Journal {
             };
             journal.sessions.insert(key, entry);
         }
-        journal.discard_deleted(&store.deletions.all());
+        let tombstones = store.deletions.all();
+        for key in Vec::from_iter(journal.sessions.keys().cloned()) {
+            journal.discard_deleted(&key, &tombstones);
+        }
         journal
     }
 
@@ -125,6 +130,7 @@ impl Journal {
             length: 0,
             sessions: HashMap::new(),
             revision: 0,
+            follows_removals: false,
             tombstones,
             obsolete: Vec::new(),
             blank: Vec::new(),
@@ -275,23 +281,36 @@ impl Journal {
 
     /// Makes the lines of the sessions obsolete that were evicted, have expired or were deleted.
     pub(super) fn discard_removed(&mut self, store: &ReplicatedStore) {
-        let removed = self.sessions.extract_if(|key, _| !store.contains(key));
-        let lines = removed.flat_map(|(_, entry)| entry.lines);
+        let listed = store.take_removed();
+        let follows_removals = mem::replace(&mut self.follows_removals, true);
+        let removed: Vec<IndexEntry> = match listed.filter(|_| follows_removals) {
+            Some(keys) => {
+                let keys = keys.iter().filter(|key| !store.contains(key));
+                keys.filter_map(|key| self.sessions.remove(&**key))
+                    .collect()
+            }
+            None => {
+                let removed = self.sessions.extract_if(|key, _| !store.contains(key));
+                removed.map(|(_, entry)| entry).collect()
+            }
+        };
+        let lines = removed.into_iter().flat_map(|entry| entry.lines);
         self.obsolete.extend(lines.map(|line| line.place));
     }
 
-    /// Makes the lines with deleted turns obsolete. This holds also if a full disk cannot take their other turns again.
-    fn discard_deleted(&mut self, tombstones: &Tombstones) {
-        for (key, entry) in &mut self.sessions {
-            let deleted = last_deleted(tombstones, key, &entry.outline);
-            let has_deleted = |line: &mut Line| line.turns.iter().any(|id| *id <= deleted);
-            for line in entry.lines.extract_if(.., has_deleted) {
-                self.obsolete.push(line.place);
-                if line.turns.iter().any(|id| *id > deleted) {
-                    self.revision = 0;
-                }
-            }
+    /// Makes the lines of a session with deleted turns obsolete. This holds also if a full disk cannot take their other turns again. Returns
+    /// whether they had any.
+    fn discard_deleted(&mut self, key: &SessionKey, tombstones: &Tombstones) -> bool {
+        let Some(entry) = self.sessions.get_mut(key) else {
+            return false;
+        };
+        let (deleted, mut had_others) = (last_deleted(tombstones, key, &entry.outline), false);
+        let has_deleted = |line: &mut Line| line.turns.iter().any(|id| *id <= deleted);
+        for line in entry.lines.extract_if(.., has_deleted) {
+            self.obsolete.push(line.place);
+            had_others |= line.turns.iter().any(|id| *id > deleted);
         }
+        had_others
     }
 
     /// Appends the tombstones that the file lacks, and makes their lines obsolete. Returns the tombstones that it cannot append.
@@ -302,7 +321,12 @@ impl Journal {
         let all = store.deletions.all();
         let new = self.tombstones.clone().merge(all.clone());
         if !new.is_empty() {
-            self.discard_deleted(&new);
+            // A session that has changed may have other clients in the file than in memory. One that is removed loses all its lines anyway.
+            for (key, session) in [store.find(&new), store.changed_after(self.revision)].concat() {
+                if self.discard_deleted(&key, &new) {
+                    self.revision = self.revision.min(session.revision - 1);
+                }
+            }
             let Ok(place) = self.append(&format::tombstones_line(new.clone())) else {
                 return new;
             };
