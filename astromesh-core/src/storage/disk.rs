@@ -46,6 +46,9 @@ pub trait OpenFile: Debug + Send + Sync {
     /// The bytes then outlast the process. After an error, the file may have their beginning.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Cuts the file at this length, which frees the space of the rest.
+    fn truncate(&self, length: u64) -> io::Result<()>;
+
     /// Makes all writes durable. Until then, a power failure can leave each page in any of its earlier states, and a new page as zeros.
     fn sync(&self) -> io::Result<()>;
 }
@@ -119,6 +122,10 @@ impl OpenFile for SystemFile {
         let mut file = &self.file;
         file.seek(SeekFrom::Start(offset))?;
         file.write_all(bytes)
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.file.set_len(length)
     }
 
     fn sync(&self) -> io::Result<()> {

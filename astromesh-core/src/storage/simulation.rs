@@ -310,6 +310,15 @@ impl OpenFile for SimulatedFile {
         result.map(|()| state.write(self.inode, start, bytes))
     }
 
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        let mut state = self.folder.0.lock();
+        state.begin(false)?;
+        let mut content = latest(&state.now.inodes[self.inode]).to_vec();
+        content.truncate(length as usize);
+        state.change(|now| now.inodes[self.inode].push(Arc::new(content)));
+        Ok(())
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.folder.call_hook(Operation::Sync);
         let mut state = self.folder.0.lock();

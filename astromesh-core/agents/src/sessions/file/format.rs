@@ -14,6 +14,7 @@ use crate::run::session_key::SessionKey;
 use crate::sessions::turn_list::{TurnId, TurnList};
 use astromesh_core::clock;
 use astromesh_core::deletion::tombstones::Tombstones;
+use astromesh_core::storage::disk::OpenFile;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::io::{self, BufRead};
@@ -130,6 +131,40 @@ pub(super) fn read(file: io::Result<impl BufRead>) -> Contents {
     contents
 }
 
+/// Calls `found` with the place and the text of each line that has one.
+pub(super) fn for_each_line(
+    file: impl BufRead,
+    mut found: impl FnMut(Place, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut start = 0;
+    for line in file.split(b'\n') {
+        let line = line?;
+        let text = text_of(&line);
+        if !text.is_empty() {
+            found(start..start + text.len() as u64, text)?;
+        }
+        start += line.len() as u64 + 1;
+    }
+    Ok(())
+}
+
+/// A line without what follows its text.
+fn text_of(line: &[u8]) -> &[u8] {
+    let zero = line.iter().position(|byte| *byte == 0);
+    line[..zero.unwrap_or(line.len())].trim_ascii_end()
+}
+
+/// Overwrites these places with zeros, durably.
+pub(super) fn erase(file: &dyn OpenFile, places: &[Place]) -> io::Result<()> {
+    if places.is_empty() {
+        return Ok(());
+    }
+    for place in places {
+        file.write_at(place.start, &vec![0; (place.end - place.start) as usize])?;
+    }
+    file.sync()
+}
+
 impl Contents {
     fn add_lines(&mut self, mut file: impl BufRead, later: &mut Vec<Tombstones>) -> io::Result<()> {
         let mut bytes = Vec::new();
@@ -139,8 +174,7 @@ impl Contents {
             let start = self.length;
             self.length += bytes.len() as u64;
             let is_last = bytes.pop_if(|last| *last == b'\n').is_none();
-            let zero = bytes.iter().position(|byte| *byte == 0);
-            let mut text = bytes[..zero.unwrap_or(bytes.len())].trim_ascii_end();
+            let mut text = text_of(&bytes);
             match self.add_line(number, start, text, later) {
                 Ok(()) => {}
                 Err(error) if number == 1 => {
@@ -148,7 +182,7 @@ impl Contents {
                 }
                 Err(error) => {
                     let is_incomplete = !error.is_data() && error.column() >= text.len();
-                    if !is_incomplete || !is_last && zero.is_none() {
+                    if !is_incomplete || !is_last && !bytes.contains(&0) {
                         self.damage.get_or_insert(format!("line {number}: {error}"));
                     }
                     self.is_cut_off = is_last;

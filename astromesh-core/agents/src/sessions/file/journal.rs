@@ -1,17 +1,18 @@
 //! One session file, and where each turn is in it.
 //!
 //! A journal follows the sessions in memory: it appends the turns that the file lacks, and notes the lines that are obsolete. If a session
-//! has lost a turn, the other turns of that line are appended again. Nothing here syncs, because answers wait for the journal's lock.
+//! has lost a turn, the other turns of that line are appended again. Answers wait for the journal's lock, so only a shrink syncs here.
 
 use crate::run::session_key::SessionKey;
-use crate::sessions::file::format::{self, Contents, Line, Place};
+use crate::sessions::file::format::{self, Contents, Line, Place, erase};
+use crate::sessions::file::shrink::shrink;
 use crate::sessions::replicated_store::{ReplicatedStore, last_deleted};
 use crate::sessions::table::Session;
 use crate::sessions::turn_list::{TurnId, TurnList};
-use astromesh_core::clock;
 use astromesh_core::deletion::spare_space;
 use astromesh_core::deletion::tombstones::Tombstones;
 use astromesh_core::storage::disk::{Folder, OpenFile};
+use astromesh_core::{clock, random};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub(super) struct Journal {
     blank: Vec<Place>,
     /// The bytes that a compaction would save.
     wasted_bytes: u64,
+    /// Those of them that the last shrink has left.
+    unmovable_bytes: u64,
     /// Whether the file ends in the middle of a line. With another line after it, that would be damage, so it must be erased first.
     is_cut_off: bool,
     has_unsynced_lines: bool,
@@ -135,6 +138,7 @@ impl Journal {
             obsolete: Vec::new(),
             blank: Vec::new(),
             wasted_bytes: 0,
+            unmovable_bytes: 0,
             is_cut_off: false,
             // An earlier process may have been killed before it could sync.
             has_unsynced_lines: true,
@@ -153,8 +157,34 @@ impl Journal {
 
     pub(super) fn needs_compaction(&self) -> bool {
         let expected_time = self.opened.1 + self.opened.0.elapsed();
+        self.is_mostly_wasted() || clock::unix_time().abs_diff(expected_time) > MAX_CLOCK_CHANGE
+    }
+
+    pub(super) fn is_mostly_wasted(&self) -> bool {
         self.wasted_bytes > MIN_WASTE_BYTES.max(self.length / 2)
-            || clock::unix_time().abs_diff(expected_time) > MAX_CLOCK_CHANGE
+    }
+
+    /// Whether enough was erased since the last [`shrink`](Self::shrink).
+    pub(super) fn can_shrink(&self) -> bool {
+        self.wasted_bytes - self.unmovable_bytes > MIN_WASTE_BYTES
+    }
+
+    /// Frees the space of erased lines, and needs none for that. If it fails, this journal must not be used again.
+    pub(super) fn shrink(&mut self) -> io::Result<()> {
+        let file = self.file()?;
+        // The lines that replace the obsolete ones must be durable first.
+        file.sync()?;
+        erase(&*file, &mem::take(&mut self.obsolete))?;
+        let mut layout = shrink(&*self.folder, self.name, &*file)?;
+        for line in self.sessions.values_mut().flat_map(|it| &mut it.lines) {
+            if let Some(place) = layout.moved.remove(&line.place.start) {
+                line.place = place;
+            }
+        }
+        (self.length, self.is_cut_off) = (layout.length, false);
+        self.wasted_bytes = bytes(&layout.gaps);
+        (self.unmovable_bytes, self.blank) = (self.wasted_bytes, layout.gaps);
+        Ok(())
     }
 
     /// Fails if another program has removed the file or changed its length.
@@ -247,8 +277,7 @@ impl Journal {
         };
         let entry = self.sessions.get(key);
         let entry = entry.filter(|entry| entry.first_revision == session.first_revision);
-        // No other session of this file has begun at this length.
-        let generation = entry.map_or(self.length, |entry| entry.generation);
+        let generation = entry.map_or_else(|| random::uuid().as_u64_pair().1, |it| it.generation);
         let current = entry
             .iter()
             .flat_map(|it| &it.lines)

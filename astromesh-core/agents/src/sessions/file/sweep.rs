@@ -32,6 +32,8 @@ enum Step {
     Evict(&'static str),
     /// A compaction, and a turn in this session while the new file is synced.
     Compact(&'static str),
+    /// The last lines move into erased places.
+    Shrink,
     /// A kill and a start.
     Restart,
     /// The disk has room again.
@@ -182,6 +184,7 @@ fn run(
                 folder.before_next(Operation::Sync, || ());
                 turns.extend(answered.try_recv());
             }
+            Shrink => is_synced = node.writer.shrink().is_ok(),
             Evict(session) => {
                 release(Some(session));
                 let key = SessionKey::of_client(session);
@@ -391,6 +394,27 @@ fn a_session_that_begins_again_is_not_merged_with_its_evicted_lines() {
         Sync,
         Delete("a"),
         Room,
+    ];
+    sweep(&steps, earlier_file);
+}
+
+#[test]
+fn a_shrink_loses_no_turn_and_keeps_no_deleted_text() {
+    let steps = [
+        Turn("c"),
+        Turn("b"),
+        Turn("c"),
+        Delete("a"),
+        Evict("c"),
+        Turn("c"),
+        Shrink,
+        Turn("a"),
+        Restart,
+        Forget("b"),
+        Shrink,
+        Delete("c"),
+        Room,
+        Turn("b"),
     ];
     sweep(&steps, earlier_file);
 }

@@ -362,6 +362,31 @@ async fn the_file_grows_by_each_turn_until_half_of_it_is_erased() {
     assert!((4_000_000..4_300_000).contains(&longest), "{longest}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn deletions_free_a_full_disk_wherever_their_lines_are() {
+    const TURN_BYTES: usize = 150_000;
+    let oldest = |number| number < 8;
+    for is_deleted in [oldest, |number| number >= 4, |number| number % 3 > 0] {
+        let (folder, node) = simulated_node();
+        for number in 0..12 {
+            add_turn(&node, &number.to_string(), &"x".repeat(TURN_BYTES)).await;
+        }
+        folder.set_fault(Fault::FullFrom(0));
+        keep(&node);
+        for number in (0..12).filter(|number| is_deleted(*number)) {
+            let deleted = delete(&node, &number.to_string()).await;
+            deleted.expect("it needs no room");
+        }
+        tokio::time::sleep(2 * SYNC_INTERVAL).await;
+        let length = folder.files()[FILE_NAME].len();
+        // One deletion may have come after the shrink.
+        assert!(length < 6 * TURN_BYTES, "{length}");
+        let next = SimulatedFolder::new(folder.files(), Fault::None);
+        assert_eq!(ids(&start_in(&next, &HttpLimits::default())), ids(&node));
+        assert_eq!(ids(&node).len(), 4);
+    }
+}
+
 #[tokio::test]
 async fn a_file_that_another_program_removes_or_empties_is_written_again() {
     for change in [fs::remove_file::<PathBuf>, |path| fs::write(path, "")] {

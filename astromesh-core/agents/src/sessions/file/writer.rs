@@ -3,10 +3,11 @@
 //! - [`Writer::append`] hands new turns to the operating system, so they outlast a kill.
 //! - [`Writer::sync`] makes them durable, and only then erases the lines that they replace, and those of removed sessions.
 //! - [`Writer::compact`] replaces the file by one without erased lines. Turns are appended to the old file meanwhile.
+//! - [`Writer::shrink`] frees their space on a disk that has no room for that. Turns wait for it.
 //!
 //! All of them block. Any number of threads may append, but only one may call the other functions at a time.
 
-use crate::sessions::file::format::{self, Place};
+use crate::sessions::file::format::{self, erase};
 use crate::sessions::file::journal::Journal;
 use crate::sessions::replicated_store::ReplicatedStore;
 use astromesh_core::deletion::tombstones::Tombstones;
@@ -193,12 +194,25 @@ impl Writer {
         }
     }
 
-    /// Compacts the file if it needs that.
+    /// Frees the space of erased lines if the file needs that.
     pub(super) fn compact_if_due(&self) -> io::Result<()> {
-        match self.is_compaction_due() {
+        let compacted = match self.is_compaction_due() {
             true => self.compact(),
             false => Ok(()),
+        };
+        // It does not wait for the next compaction, because the file would grow meanwhile, and take the room that this needs.
+        let lacks_room = self.lacks_turns();
+        let is_due = |it: &Journal| it.can_shrink() && (lacks_room || it.is_mostly_wasted());
+        if self.journal.lock().as_ref().is_some_and(is_due) {
+            return self.shrink();
         }
+        compacted
+    }
+
+    /// Makes the file shorter in place, and appends the turns that had no room.
+    pub(super) fn shrink(&self) -> io::Result<()> {
+        self.with_journal(Journal::shrink)?;
+        self.sync()
     }
 
     /// Whether the file is unusable, mostly erased or has wrong times, and no compaction has failed a moment ago.
@@ -289,15 +303,4 @@ impl Writer {
 /// The cause of a warning about turns that are not in the file.
 pub(super) fn only_in_memory(cause: &str) -> String {
     format!("{cause}, so new turns are only in memory")
-}
-
-/// Overwrites these places with zeros, durably.
-fn erase(file: &dyn OpenFile, places: &[Place]) -> io::Result<()> {
-    if places.is_empty() {
-        return Ok(());
-    }
-    for place in places {
-        file.write_at(place.start, &vec![0; (place.end - place.start) as usize])?;
-    }
-    file.sync()
 }
