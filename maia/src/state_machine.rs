@@ -14,7 +14,7 @@ pub(crate) mod join;
 pub(crate) mod leave;
 pub(crate) mod legacy;
 pub(crate) mod local_member;
-pub(crate) mod membership;
+pub(crate) mod membership_table;
 pub(crate) mod merge;
 #[doc(hidden)]
 pub mod node;

@@ -21,9 +21,9 @@ BUILD_TIMEOUT, TEST_TIMEOUT = 1800, 300  # seconds
 
 # mechanism, file in maia/src, function, statement that switches it off, test file, test
 MECHANISMS = [
-    ("tombstones", "state_machine/membership/tombstones.rs", "block", "return false;",
+    ("tombstones", "state_machine/membership_table/tombstones.rs", "block", "return false;",
      "membership::leaving", "a_node_that_missed_a_leave_does_not_bring_the_member_back"),
-    ("tombstones against pushed records", "state_machine/membership/tombstones.rs", "block", "return false;",
+    ("tombstones against pushed records", "state_machine/membership_table/tombstones.rs", "block", "return false;",
      "membership::leaving", "old_gossip_does_not_bring_back_removed_members"),
     ("contacting lost members", "state_machine/gossip.rs", "find_lost", "return;",
      "membership::partition", "a_ten_minute_partition_heals_without_the_seed"),
@@ -33,7 +33,7 @@ MECHANISMS = [
      "membership::two_meshes", "a_node_that_restarts_without_a_seed_is_found_again_if_a_name_identifies_it"),
     ("greeting a restarted seed", "state_machine/node/responses.rs", "greet_restarted_seed", "return;",
      "membership::join::former_members", "a_seed_that_restarts_without_its_folder_hears_of_a_member_within_a_round"),
-    ("no search at the address of a member", "state_machine/membership/tombstones.rs", "to_contact",
+    ("no search at the address of a member", "state_machine/membership_table/tombstones.rs", "to_contact",
      "return self.urls().take(1).cloned().collect();",
      "gossip::idle_cost", "each_event_ends_in_a_small_mesh"),
     ("local health", "state_machine/failure_detector/local_health.rs", "is_strained", "return false;",
@@ -93,7 +93,7 @@ MECHANISMS = [
      "security::vouched", "a_mass_join_costs_each_node_a_limited_number_of_exchanges"),
     ("limit on members taken from answers", "state_machine/merge.rs", "may_take_via_member", "return true;",
      "membership::two_meshes", "a_node_that_invents_members_does_not_fill_the_member_list"),
-    ("verification of new members", "state_machine/membership/member.rs", "is_confirmed", "return true;",
+    ("verification of new members", "state_machine/membership_table/member.rs", "is_confirmed", "return true;",
      "security::forged", "a_forged_node_never_becomes_a_member"),
     ("refuting forged records", "state_machine/merge.rs", "refute", "return;",
      "security::forged", "a_node_refutes_a_forged_record_once"),

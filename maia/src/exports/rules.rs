@@ -12,4 +12,4 @@ pub use crate::state_machine::election::Election;
 #[doc(inline)]
 pub use crate::state_machine::failure_detector::FailureDetector;
 pub use crate::state_machine::merge::policy::{AdmitAll, MergePolicy};
-pub use crate::values::member_source::{Membership, StaticMembership};
+pub use crate::values::membership::{Membership, StaticMembership};

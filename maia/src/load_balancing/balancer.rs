@@ -3,7 +3,7 @@
 use crate::load_balancing::choice::{CandidateSource, Choices};
 use crate::load_balancing::selector::{BoundedAffinity, RoutingTable, Selector};
 use crate::values::clock::{Clock, ReadClock};
-use crate::values::member_source::Membership;
+use crate::values::membership::Membership;
 use crate::values::rng::Rng;
 use crate::values::time::Instant;
 use crate::values::view::{Capability, View};

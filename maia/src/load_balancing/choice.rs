@@ -6,7 +6,7 @@ use crate::load_balancing::selector::{
 };
 use crate::values::clock::ReadClock;
 use crate::values::id::Label;
-use crate::values::member_source::Membership;
+use crate::values::membership::Membership;
 use crate::values::rng::Rng;
 use crate::values::time::Instant;
 use crate::values::view::{Capability, Member};

@@ -4,7 +4,7 @@
 //! Each check has the assumptions that the documentation names, and is skipped while they do not hold.
 
 use super::world::{Machine, World};
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::Node;
 use crate::values::id::NodeId;
 

@@ -4,7 +4,7 @@
 //! nowhere for a machine that has only the cable. So a node calls a member where it met it on a cable. If requests fail there, it calls
 //! the member at its advertised address, and changes between the two until the member answers.
 
-use crate::state_machine::membership::member::Verification;
+use crate::state_machine::membership_table::member::Verification;
 use crate::state_machine::node::Node;
 use crate::values::address::{Host, Url, is_cable_address};
 use crate::values::id::NodeId;

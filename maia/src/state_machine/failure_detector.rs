@@ -20,10 +20,10 @@ pub(crate) mod probe_queue;
 mod timers;
 mod transitions;
 
-pub use crate::state_machine::membership::intervals::HeartbeatIntervals;
+pub use crate::state_machine::membership_table::intervals::HeartbeatIntervals;
 pub use policy::{FailureDetector, FastFail, FixedTimeouts, Observation, Timeouts};
 
-use crate::state_machine::membership::member::{MemberState, ProbeState};
+use crate::state_machine::membership_table::member::{MemberState, ProbeState};
 use crate::values::config::Config;
 use crate::values::message::Status;
 use crate::values::time::Instant;

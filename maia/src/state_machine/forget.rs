@@ -5,7 +5,7 @@
 //! program has forgotten. They are in its metadata, which nodes of all releases relay. An address at which a member is present is never
 //! forgotten, so a wrong entry can only keep others from looking for a node that is gone.
 
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::Node;
 use crate::values::address::Url;
 use crate::values::error::Invalid;

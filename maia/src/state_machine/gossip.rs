@@ -7,8 +7,8 @@ pub(crate) mod announcement_queue;
 pub(crate) mod announcements;
 pub(crate) mod sync;
 
-use crate::state_machine::membership::MembershipTable;
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::MembershipTable;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::Node;
 use crate::state_machine::node::pending::Purpose;
 use crate::values::address::Url;

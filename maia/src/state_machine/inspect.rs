@@ -7,7 +7,7 @@ use super::election::voter::Voter;
 use super::failure_detector::DetectorState;
 use super::join::progress::Join;
 use super::local_member::LocalMember;
-use super::membership::MembershipTable;
+use super::membership_table::MembershipTable;
 use super::merge::rejection::Rejections;
 use super::node::Node;
 use super::node::pending::Pending;

@@ -11,7 +11,7 @@ pub(crate) mod progress;
 mod recall;
 
 use crate::state_machine::gossip;
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::Node;
 use crate::state_machine::node::pending::Purpose;
 use crate::values::address::Url;

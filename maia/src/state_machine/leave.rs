@@ -7,7 +7,7 @@ use crate::state_machine::election::quorum_check::QuorumCheck;
 use crate::state_machine::gossip;
 use crate::state_machine::gossip::announcements::NOTIFIED_AT_ONCE;
 use crate::state_machine::join::former::{FormerMember, MAX_FORMER};
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::pending::{PendingRequest, Purpose};
 use crate::state_machine::node::{Node, Output, RequestId};
 use crate::values::address::Url;

@@ -8,7 +8,7 @@
 
 use crate::state_machine::gossip;
 use crate::state_machine::gossip::next_after;
-use crate::state_machine::membership::member::Verification;
+use crate::state_machine::membership_table::member::Verification;
 use crate::state_machine::node::Node;
 use crate::state_machine::node::pending::{PendingRequest, Purpose};
 use crate::values::address::Url;
@@ -22,8 +22,9 @@ impl Node {
         let interval = self.config.heartbeat_interval;
         self.next_legacy_heartbeat = next_after(self.next_legacy_heartbeat, interval, self.now);
         let fanout = self.config.gossip_fanout;
-        let is_legacy =
-            |member: &crate::state_machine::membership::member::MemberState| !member.is_current();
+        let is_legacy = |member: &crate::state_machine::membership_table::member::MemberState| {
+            !member.is_current()
+        };
         for (_, url) in gossip::peers(&self.table, fanout, &mut self.rng, is_legacy) {
             self.announce(url);
         }

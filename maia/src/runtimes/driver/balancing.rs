@@ -6,7 +6,7 @@ use crate::load_balancing::choice::{CandidateSource, Choices};
 use crate::load_balancing::selector::{ConcurrencyLimit, RoutingTable, Running, SLOTS_KEY};
 use crate::values::clock::ReadClock;
 use crate::values::identity::{Command, Metadata};
-use crate::values::member_source::Membership;
+use crate::values::membership::Membership;
 use crate::values::rng::Rng;
 use crate::values::view::Capability;
 use std::sync::Arc;

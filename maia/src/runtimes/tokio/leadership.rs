@@ -1,4 +1,4 @@
 //! The task that only the leader runs.
 
-mod leader_job;
+mod lead;
 pub(super) mod leader_tasks;

@@ -1,6 +1,6 @@
 //! Compares `expected_nodes` with the mesh, and reports where they disagree.
 
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::Node;
 use crate::values::candidacy::majority;
 use crate::values::event::Event;

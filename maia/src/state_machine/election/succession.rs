@@ -13,7 +13,7 @@
 //! None of this is needed for the safety of leases, which rests on `voter.rs` and `voting.rs` alone.
 
 use super::succession_state::{Answer, Polling, Succession};
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::Node;
 use crate::state_machine::node::pending::Purpose;
 use crate::values::id::NodeId;

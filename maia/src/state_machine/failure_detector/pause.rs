@@ -6,7 +6,7 @@
 
 use super::policy::probe_timeout;
 use super::{LATE, StatusCheck};
-use crate::state_machine::membership::member::{MemberState, ProbeState};
+use crate::state_machine::membership_table::member::{MemberState, ProbeState};
 use crate::state_machine::node::{Node, Output};
 use crate::values::id::NodeId;
 use crate::values::message::Status;

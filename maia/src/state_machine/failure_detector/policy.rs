@@ -1,6 +1,6 @@
 //! The replaceable part of failure detection: how long each member may be silent.
 
-use crate::state_machine::membership::intervals::HeartbeatIntervals;
+use crate::state_machine::membership_table::intervals::HeartbeatIntervals;
 use crate::values::config::Config;
 use crate::values::id::NodeId;
 use crate::values::identity::Metadata;

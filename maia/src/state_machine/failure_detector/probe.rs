@@ -7,7 +7,7 @@
 use crate::state_machine::failure_detector::policy::probe_timeout;
 use crate::state_machine::failure_detector::probe_queue::IndirectProbe;
 use crate::state_machine::gossip;
-use crate::state_machine::membership::member::{MemberState, ProbeState, Verification};
+use crate::state_machine::membership_table::member::{MemberState, ProbeState, Verification};
 use crate::state_machine::node::pending::Purpose;
 use crate::state_machine::node::{Node, RequestId};
 use crate::values::address::Url;

@@ -2,7 +2,7 @@
 
 use super::StatusCheck;
 use super::policy::probe_timeout;
-use crate::state_machine::membership::member::ProbeState;
+use crate::state_machine::membership_table::member::ProbeState;
 use crate::state_machine::node::Node;
 use crate::values::event::Reason;
 use crate::values::id::NodeId;

@@ -1,6 +1,6 @@
 //! The status changes of a member. Each has one function, which also reports it.
 
-use crate::state_machine::membership::member::{ProbeState, Verification};
+use crate::state_machine::membership_table::member::{ProbeState, Verification};
 use crate::state_machine::node::Node;
 use crate::values::event::{Event, Reason};
 use crate::values::id::NodeId;

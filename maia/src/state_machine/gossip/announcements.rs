@@ -7,7 +7,7 @@
 
 use super::announcement_queue::AnnouncementQueue;
 use crate::state_machine::gossip;
-use crate::state_machine::membership::member::{MemberState, Verification};
+use crate::state_machine::membership_table::member::{MemberState, Verification};
 use crate::state_machine::node::Node;
 use crate::state_machine::node::pending::Purpose;
 use crate::values::address::Url;

@@ -6,7 +6,7 @@
 //! request: the records that the other one lacks, and the hashes of those that it lacks itself.
 
 use crate::state_machine::gossip;
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::merge::{Evidence, MAX_WANTED};
 use crate::state_machine::node::Node;
 use crate::state_machine::node::pending::Purpose;

@@ -5,7 +5,7 @@
 //! called before, and therefore needs no new connection.
 
 use crate::state_machine::gossip;
-use crate::state_machine::membership::member::{MemberState, Verification};
+use crate::state_machine::membership_table::member::{MemberState, Verification};
 use crate::state_machine::node::Node;
 use crate::values::address::Url;
 use crate::values::id::NodeId;

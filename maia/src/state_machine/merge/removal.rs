@@ -9,7 +9,7 @@
 
 use super::rejection::Rejection;
 use crate::state_machine::gossip;
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::Node;
 use crate::state_machine::node::pending::{PendingRequest, Purpose};
 use crate::values::address::Url;

@@ -4,7 +4,7 @@
 //! members. The only sign of the fault is that no member calls it.
 
 use super::incoming_calls::IncomingCalls;
-use crate::state_machine::membership::member::MemberState;
+use crate::state_machine::membership_table::member::MemberState;
 use crate::state_machine::node::Node;
 use crate::values::event::Event;
 use crate::values::message::{Caller, MeshRequest};

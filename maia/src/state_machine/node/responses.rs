@@ -1,6 +1,6 @@
 //! Handles the answers to this node's own requests.
 
-use crate::state_machine::membership::member::{MemberState, Verification};
+use crate::state_machine::membership_table::member::{MemberState, Verification};
 use crate::state_machine::merge::Evidence;
 use crate::state_machine::node::pending::{PendingRequest, Purpose};
 use crate::state_machine::node::{Node, RequestId};

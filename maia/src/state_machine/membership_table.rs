@@ -8,7 +8,7 @@ pub(crate) mod intervals;
 pub(crate) mod member;
 pub(crate) mod tombstones;
 
-use crate::state_machine::membership::member::{MemberState, Verification};
+use crate::state_machine::membership_table::member::{MemberState, Verification};
 use crate::values::address::Url;
 use crate::values::id::NodeId;
 use crate::values::message::Status;

@@ -1,7 +1,7 @@
 //! An entry of the membership table: the newest record of a node, and its status.
 
-use crate::state_machine::membership::delay::{DelayEstimate, LONGEST_DELAY};
-use crate::state_machine::membership::intervals::HeartbeatIntervals;
+use crate::state_machine::membership_table::delay::{DelayEstimate, LONGEST_DELAY};
+use crate::state_machine::membership_table::intervals::HeartbeatIntervals;
 use crate::values::address::Url;
 use crate::values::event::{MemberEvent, Reason};
 use crate::values::id::NodeId;
