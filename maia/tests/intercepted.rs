@@ -16,11 +16,24 @@ pub(crate) fn start<F>(mesh: &mut Sim, name: &str, seed: &str, handle: F)
 where
     F: FnMut(&mut Node, Instant, Input) -> Vec<Output> + 'static,
 {
+    start_with(mesh, name, seed, Config::default(), handle);
+}
+
+/// As [`start`], with the settings of [`Sim::config`].
+pub(crate) fn start_configured<F>(mesh: &mut Sim, name: &str, seed: &str, handle: F)
+where
+    F: FnMut(&mut Node, Instant, Input) -> Vec<Output> + 'static,
+{
+    let config = mesh.config().clone();
+    start_with(mesh, name, seed, config, handle);
+}
+
+fn start_with<F>(mesh: &mut Sim, name: &str, seed: &str, mut config: Config, handle: F)
+where
+    F: FnMut(&mut Node, Instant, Input) -> Vec<Output> + 'static,
+{
     mesh.reserve(name);
-    let config = Config {
-        seeds: vec![mesh.url(seed)],
-        ..Config::default()
-    };
+    config.seeds = vec![mesh.url(seed)];
     let id = name.parse().expect("a plain id");
     let me = Identity::new(id, name.parse().expect("a plain name"), mesh.url(name));
     let rng = Rng::from_seed(mesh.trace_hash());
@@ -49,6 +62,10 @@ impl<F: FnMut(&mut Node, Instant, Input) -> Vec<Output>> Process for Intercepted
 
     fn id(&self) -> NodeId {
         self.node.id().clone()
+    }
+
+    fn as_node(&self) -> Option<&Node> {
+        Some(&self.node)
     }
 
     fn belief(&self, id: &NodeId) -> Option<Status> {

@@ -7,5 +7,6 @@ mod failover;
 mod lead;
 mod leases;
 mod pauses;
+mod rollouts;
 mod small_networks;
 mod sticky;

@@ -10,10 +10,12 @@
 
 pub(crate) mod campaign;
 mod candidates;
+mod handover;
 mod leader;
 pub(crate) mod leadership;
 mod quorum;
 pub(crate) mod quorum_check;
+mod roll_call;
 mod sticky;
 mod succession;
 pub(crate) mod succession_state;

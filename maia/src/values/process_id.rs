@@ -23,7 +23,7 @@ enum Mark {
 
 impl ProcessId {
     pub(crate) fn of(record: &Record) -> Self {
-        let mark = match record.candidacy().and_then(|it| it.process) {
+        let mark = match record.process_number() {
             Some(number) => Mark::Number(number),
             None => Mark::Address(record.info.url.clone()),
         };

@@ -310,6 +310,11 @@ impl Record {
         self.candidacy().is_some_and(|it| it.task)
     }
 
+    /// The random number of the process that has written this record. Only a node that needs votes has one.
+    pub(crate) fn process_number(&self) -> Option<u32> {
+        self.candidacy()?.process
+    }
+
     /// Whether the owner claims to be the leader, but has been up for less than `stable_after`.
     pub(crate) fn is_young(&self) -> bool {
         self.candidacy().is_some_and(|it| it.young)

@@ -2,8 +2,9 @@
 
 use crate::values::id::NodeId;
 use crate::values::lease::Lease;
+use crate::values::message::Promise;
 use crate::values::time::Instant;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// What this node has done to act as the leader.
@@ -13,6 +14,10 @@ pub(crate) struct Campaign {
     /// When this node asks for votes next. `None` if it is not the only leader, or waits for the answers to a new ballot.
     pub(crate) next_request: Option<Instant>,
     pub(crate) lease: Option<Lease>,
+    /// The processes of the last complete [roll call](super::roll_call), which may vote. That stays true after the campaign.
+    pub(crate) cleared: Roll,
+    /// When this node first asked for votes in this campaign.
+    pub(crate) began: Option<Instant>,
     /// How long the machine was suspended in all. The clocks of the voters ran in that time.
     suspended: Duration,
 }
@@ -27,6 +32,25 @@ pub(crate) struct Ballot {
     pub(crate) votes: BTreeMap<NodeId, Instant>,
     /// Whether a member has seen a term that is at least as high.
     pub(crate) is_outdated: bool,
+    /// The members that have promised their vote before the lease began, also if they abstain.
+    pub(crate) promised: BTreeSet<NodeId>,
+    /// The roll call that has begun in this ballot, until it is complete.
+    pub(crate) roll_call: Option<RollCall>,
+    /// When the last complete roll call began.
+    counts_from: Instant,
+}
+
+/// Members with the numbers of their processes.
+pub(crate) type Roll = BTreeMap<NodeId, u32>;
+
+/// The answers to a [roll call](super::roll_call). Its times are on the clock of [`Campaign::time`].
+#[derive(Debug)]
+pub(crate) struct RollCall {
+    /// The processes that this node listed when the roll call began.
+    pub(crate) roll: Roll,
+    began: Instant,
+    /// When the promise of each process that has answered expires.
+    promises: BTreeMap<NodeId, Instant>,
 }
 
 impl Campaign {
@@ -48,6 +72,7 @@ impl Campaign {
     /// Gives up the lease and all votes. True if there was a ballot.
     pub(crate) fn end(&mut self) -> bool {
         (self.next_request, self.lease) = (None, None);
+        self.began = None;
         self.ballot.take().is_some()
     }
 
@@ -69,12 +94,55 @@ impl Ballot {
             began,
             votes: BTreeMap::new(),
             is_outdated: false,
+            promised: BTreeSet::new(),
+            roll_call: None,
+            counts_from: Instant::START,
         }
+    }
+
+    /// Whether the answer to the request of `sent` counts. From before a roll call, it may be that of a process that has ended.
+    pub(crate) fn counts_request(&self, sent: Instant) -> bool {
+        sent >= self.counts_from
+    }
+
+    /// Drops all votes for the promises of a complete roll call.
+    pub(crate) fn replace_votes(&mut self, call: &RollCall) {
+        self.votes.clone_from(&call.promises);
+        self.counts_from = call.began;
     }
 
     /// Counts the vote of `voter`. An answer that arrives late does not shorten a later vote.
     pub(crate) fn count(&mut self, voter: &NodeId, until: Instant) {
         let held = self.votes.entry(voter.clone()).or_insert(until);
         *held = until.max(*held);
+    }
+}
+
+impl RollCall {
+    pub(crate) fn new(roll: Roll, began: Instant) -> Self {
+        Self {
+            roll,
+            began,
+            promises: BTreeMap::new(),
+        }
+    }
+
+    /// Counts the `promise` with which `voter` has answered the request of `sent`.
+    pub(crate) fn count(&mut self, voter: &NodeId, promise: Promise, sent: Instant) {
+        if self.proves_presence(voter, promise, sent) {
+            let until = sent + promise.valid_for;
+            let held = self.promises.entry(voter.clone()).or_insert(until);
+            *held = until.max(*held);
+        }
+    }
+
+    /// A process that was listed when the roll call began, and has answered a request since, ran at that moment.
+    fn proves_presence(&self, voter: &NodeId, promise: Promise, sent: Instant) -> bool {
+        let listed = self.roll.get(voter).copied();
+        sent >= self.began && listed.is_some() && listed == promise.process
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.promises.len() == self.roll.len()
     }
 }

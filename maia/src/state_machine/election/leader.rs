@@ -58,7 +58,7 @@ impl Node {
         self.publication
             .changed_if(self.local.claim_leadership(is_local, is_young));
         // The withdrawn claim returns the votes, so that the next leader need not wait until they expire.
-        let had_votes = !is_local && self.end_campaign() && self.quorum().is_some();
+        let had_votes = !is_local && self.end_campaign();
         if had_votes && !self.local.has_left() {
             self.notify_members();
         }

@@ -27,6 +27,8 @@ pub(crate) struct Leadership {
     /// The mode at the last election.
     pub(crate) mode: Mode,
     leader: Option<NodeId>,
+    /// The leader before the present one.
+    predecessor: Option<NodeId>,
     since: Instant,
     /// When this node woke up from a long sleep. `None` once a member has answered since.
     asleep_since: Option<Instant>,
@@ -38,6 +40,7 @@ impl Leadership {
             rule,
             mode: Mode::ByRule,
             leader: None,
+            predecessor: None,
             since: now,
             asleep_since: None,
         }
@@ -45,6 +48,10 @@ impl Leadership {
 
     pub(crate) fn leader(&self) -> Option<&NodeId> {
         self.leader.as_ref()
+    }
+
+    pub(crate) fn predecessor(&self) -> Option<&NodeId> {
+        self.predecessor.as_ref()
     }
 
     pub(crate) fn since(&self) -> Instant {
@@ -74,6 +81,7 @@ impl Leadership {
             return None;
         }
         let before = std::mem::replace(&mut self.leader, leader.cloned());
+        self.predecessor.clone_from(&before);
         let lasted = now.since(std::mem::replace(&mut self.since, now));
         Some((before, lasted))
     }

@@ -10,7 +10,7 @@
 //!
 //! A member that the rule prefers to the leader polls too. It takes over if it reaches a majority and the leader agrees.
 //!
-//! None of this is needed for the safety of leases, which rests on `voter.rs` and `voting.rs` alone.
+//! None of this is needed for the safety of leases, which rests on `voter.rs`, `voting.rs` and `roll_call.rs` alone.
 
 use super::succession_state::{Answer, Polling, Succession};
 use crate::state_machine::membership_table::member::MemberState;
@@ -185,7 +185,11 @@ impl Node {
             for url in self.choose_voters(None) {
                 // The record does not claim to lead, which makes the request a poll.
                 let candidate = self.own_entry();
-                let request = MeshRequest::Vote { candidate, term: 0 };
+                let request = MeshRequest::Vote {
+                    candidate,
+                    term: 0,
+                    cleared: None,
+                };
                 self.send_within(self.vote_timeout(), url, request, Purpose::Poll);
             }
         }
@@ -223,8 +227,19 @@ impl Node {
 
     /// Notes the `reply` of `member` to a poll.
     pub(crate) fn count_poll(&mut self, member: &NodeId, reply: &Reply) {
-        if self.succession.polling.is_some() {
-            self.note_answer(member, reply);
+        if self.succession.polling.is_none() {
+            return;
+        }
+        self.note_answer(member, reply);
+        let is_taken = matches!(
+            reply,
+            Reply::Vote {
+                leader: Some(_),
+                ..
+            }
+        );
+        if is_taken && self.succession.incumbent.is_none() {
+            self.poll_again_early();
         }
     }
 
@@ -294,20 +309,24 @@ impl Node {
     }
 
     /// Asks for votes if that is due, and begins the lease a moment after a majority has voted. In that moment the other answers
-    /// arrive with their terms, and a leader that has just returned its votes ends its task.
+    /// arrive with their terms, and a leader that has just returned its votes ends its task. A [unanimous](super::handover) ballot
+    /// needs no such moment.
     fn run_ballot(&mut self) {
         let is_due = self.campaign.next_request.is_none_or(|due| self.now >= due);
-        if is_due && !self.is_behind() {
+        if (is_due || self.has_new_roll()) && !self.is_behind() {
             self.request_votes();
         }
         if self.campaign.lease.is_some() {
             return;
         }
+        self.ask_again_early();
         let lease = self.won_lease();
         let begins = self.succession.lease_begins.take();
         let begins = begins.unwrap_or(self.now + self.retry_interval());
         match lease {
-            Some(_) if self.now < begins => self.succession.lease_begins = Some(begins),
+            Some(_) if self.now < begins && !self.is_unanimous() => {
+                self.succession.lease_begins = Some(begins);
+            }
             Some(lease) => {
                 self.campaign.lease = Some(lease);
                 self.publication.changed();
@@ -316,7 +335,7 @@ impl Node {
         }
     }
 
-    /// Answers a poll or a request for a vote with the candidate that this node supports, and the time for which it votes for the sender.
+    /// Answers a poll or a request for a vote with the candidate that this node supports, and the time for which it promises its vote to the sender.
     pub(super) fn answer_candidate(
         &mut self,
         sender: &Arc<Record>,

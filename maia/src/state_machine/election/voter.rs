@@ -57,6 +57,20 @@ impl Voter {
         now < self.abstains_until
     }
 
+    /// Lets this process vote, because a [roll call](super::roll_call) has shown that no vote of an earlier one counts any more.
+    pub(crate) fn end_abstention(&mut self) {
+        self.abstains_until = Instant::START;
+    }
+
+    /// For how long a promise of `duration` counts as a vote.
+    pub(crate) fn validity(&self, duration: Duration, now: Instant) -> Duration {
+        if self.abstains(now) {
+            Duration::ZERO
+        } else {
+            duration
+        }
+    }
+
     /// Ends the last vote early if `record`, the newest one of its candidate, has withdrawn the claim to leadership.
     pub(crate) fn release_if_withdrawn(&mut self, record: &Record) {
         let (incarnation, number) = claim_of(record);
@@ -66,9 +80,9 @@ impl Voter {
         });
     }
 
-    /// Votes for the owner of `candidate` for `duration`. False if another candidate may still have the vote. A process that abstains
-    /// keeps its vote for the candidate all the same, so that it follows one leader.
-    pub(crate) fn vote(&mut self, candidate: &Record, now: Instant, duration: Duration) -> bool {
+    /// Promises the vote to the owner of `candidate` for `duration`. False if another candidate may still have it. A process that
+    /// abstains does this too, so that it follows one leader, and can answer a roll call.
+    pub(crate) fn promise(&mut self, candidate: &Record, now: Instant, duration: Duration) -> bool {
         self.promise.take_if(|promise| now >= promise.until);
         if !self.is_free_for(candidate) {
             return false;
@@ -81,7 +95,7 @@ impl Voter {
         });
         // The candidate still counts on an earlier vote that is longer.
         (promise.claim, promise.until) = (promise.claim.max(claim), promise.until.max(until));
-        !self.abstains(now)
+        true
     }
 
     fn is_free_for(&self, candidate: &Record) -> bool {

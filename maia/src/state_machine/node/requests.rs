@@ -58,9 +58,11 @@ impl Node {
                 Reply::Leave
             }
             MeshRequest::Election => Reply::Election(self.leadership.leader().cloned()),
-            MeshRequest::Vote { candidate, term } => {
-                self.receive_vote_request(caller, &candidate, term)?
-            }
+            MeshRequest::Vote {
+                candidate,
+                term,
+                cleared,
+            } => self.receive_vote_request(caller, &candidate, term, cleared)?,
         }))
     }
 

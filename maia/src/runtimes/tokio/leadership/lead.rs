@@ -88,7 +88,7 @@ impl Mesh {
     ///
     /// | what happens to the leader | with `expected_nodes` | without it | two at once without it |
     /// | --- | --- | --- | --- |
-    /// | it leaves, or a member with a greater id takes over | a tenth of the lease | three gossip rounds | only if gossip is delayed |
+    /// | it leaves, or a member with a greater id takes over | a few round trips; a tenth of the lease if a member is silent | a few round trips; three gossip rounds if a member is silent | only if gossip is delayed |
     /// | it dies | the lease, and a tenth more | [`Config::dead_timeout`](crate::Config::dead_timeout) or what the failure detector says, and two rounds | no |
     /// | the network is cut | the same; a side without a majority has no leader | the same | yes, until the network is whole again |
     /// | its process is frozen or suspended | the same; when it goes on, its task is dropped before it runs | the same | no, unless it is also cut off |
@@ -104,8 +104,8 @@ impl Mesh {
     /// once would corrupt data, take a lock in etcd or in your database.
     ///
     /// With [`Config::expected_nodes`](crate::Config::expected_nodes), no two members have a lease at the same moment, whatever the network
-    /// does and whatever timeouts they have. The leader needs the votes of a majority, and a member votes only 16 s after its start.
-    /// The guarantee assumes:
+    /// does and whatever timeouts they have. The leader needs the votes of a majority, and a new member votes only when
+    /// `expected_nodes` members have answered the leader, or 16 s after its start. The guarantee assumes:
     ///
     /// - **`expected_nodes`** is the same on all members, and no more members than that run at one time. Count the additional ones of a
     ///   deployment, also if they have the id of another process. Nodes of Astromesh 0.40 count towards the majority, but promise nothing.
