@@ -8,6 +8,7 @@ mod kept_ids;
 mod large;
 mod leaving;
 mod partition;
+mod readiness;
 mod restart;
 mod returns;
 mod seed_names;

@@ -227,6 +227,7 @@ impl Node {
             Input::Command(command) => self.command(command),
         }
         self.conclude_recall();
+        self.publication.changed_if(self.join.note_if_alone());
         if self.publication.is_due() {
             self.review_rejections();
             self.elect_leader_if_due();
@@ -363,6 +364,7 @@ impl Node {
             last_called: self.incoming_calls.last,
             is_unreached: self.incoming_calls.are_overdue,
             sees_mass_start: self.is_mass_start(),
+            has_been_alone: self.join.has_been_alone(),
             ..Member::with_record(Arc::clone(record))
         }
     }
@@ -391,6 +393,7 @@ impl Node {
             last_called: None,
             is_unreached: false,
             sees_mass_start: false,
+            has_been_alone: false,
             reason: member.reason,
         }
     }

@@ -371,3 +371,19 @@ async fn is_answered(tls: &Tls, url: &Url) -> bool {
     let read = connection.into_inner().read(&mut [0]).await;
     read.is_ok()
 }
+
+#[tokio::test]
+async fn an_instance_whose_key_does_not_fit_its_seed_is_rejected_and_not_ready() {
+    let (one, other) = (keys(&[&Key::generate()]), keys(&[&Key::generate()]));
+    for (of_seed, own) in [
+        (Some(&one), Some(&other)),
+        (Some(&one), None),
+        (None, Some(&one)),
+    ] {
+        let (seed, url) = start("ana", None, of_seed).await;
+        let (refused, _) = start("bob", Some(&url), own).await;
+        eventually("it is rejected", || refused.node().view().is_rejected()).await;
+        assert!(!refused.node().view().is_ready());
+        assert!(seed.node().view().is_ready());
+    }
+}

@@ -28,8 +28,8 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// # Errors
     /// `ConnectionRefused` means that no program listens at the address, `InvalidData` that the response is not that of
-    /// a node, and `PermissionDenied` that the node does not have the key of the mesh. All others mean that the node
-    /// cannot be reached.
+    /// a node, and `PermissionDenied` that the node does not have the key of the mesh, which keeps a starting node from
+    /// leading. All others mean that the node cannot be reached.
     fn send(
         &self,
         to: Url,

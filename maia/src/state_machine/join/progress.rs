@@ -23,7 +23,11 @@ pub(crate) struct Join {
     pub(crate) former: FormerMembers,
     /// Whether a node without seeds waits for some.
     seeds_follow: bool,
+    /// Whether the program has yet to send the first list of seeds, which may be empty.
+    awaits_first_seeds: bool,
     has_joined: bool,
+    /// Whether all seeds have been silent at one time since the node began to join.
+    has_been_alone: bool,
     /// How often it has tried, at most [`LONGEST_PAUSE`].
     attempts: u32,
     /// The next attempt.
@@ -65,7 +69,9 @@ impl Join {
             seeds: config.seeds.iter().cloned().map(Seed::new).collect(),
             former: FormerMembers::default(),
             seeds_follow: config.seeds_follow,
+            awaits_first_seeds: config.seeds_follow && config.seeds.is_empty(),
             has_joined: false,
+            has_been_alone: false,
             attempts: 0,
             due: now,
             introductions: VecDeque::new(),
@@ -79,11 +85,27 @@ impl Join {
     pub(crate) fn begin_again(&mut self, now: Instant) {
         self.former.begin_again();
         self.has_joined = self.is_its_only_seed();
+        self.has_been_alone = false;
         (self.attempts, self.due) = (0, now);
     }
 
     pub(crate) fn has_joined(&self) -> bool {
         self.has_joined
+    }
+
+    pub(crate) fn has_been_alone(&self) -> bool {
+        self.has_been_alone
+    }
+
+    /// Whether no seed has answered its last attempt. Former members that reject this node count only if all of them do: other
+    /// machines may have their addresses by now.
+    fn is_alone(&self) -> bool {
+        let is_silent = |outcome: &Option<Result<(), FailedAttempt>>| matches!(outcome, Some(Err(failed)) if failed.cause == SeedFailure::Silent);
+        let is_any_silent = self.outcomes().any(|(_, outcome)| is_silent(outcome));
+        self.outcomes().all(|(url, outcome)| {
+            let is_failed_former_member = matches!(outcome, Some(Err(_))) && !self.is_seed(url);
+            is_silent(outcome) || is_failed_former_member && is_any_silent
+        })
     }
 
     /// The next attempt, unless the node has joined.
@@ -178,6 +200,7 @@ impl Join {
 
     /// Replaces the seeds, and keeps the results of those that stay. New ones are tried at once.
     pub(crate) fn replace_seeds(&mut self, urls: Vec<Url>, now: Instant) {
+        self.awaits_first_seeds = false;
         let mut held = std::mem::take(&mut self.seeds);
         for url in urls {
             if self.is_seed(&url) {
@@ -191,6 +214,14 @@ impl Join {
             self.seeds.push(seed);
         }
         self.has_joined |= self.is_its_only_seed();
+    }
+
+    /// Notes that this node is alone, if the results of its attempts say so. Returns whether that is news.
+    pub(crate) fn note_if_alone(&mut self) -> bool {
+        let is_news =
+            !self.has_joined && !self.has_been_alone && !self.awaits_first_seeds && self.is_alone();
+        self.has_been_alone |= is_news;
+        is_news
     }
 
     /// Notes that `node` has answered at `url`, which may be a seed.

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The fewest gossip rounds for which a rejection counts. They cover two attempts to join.
 const MIN_ROUNDS: u32 = 15;
 
-/// What this node knows of the merge policies that reject it.
+/// What this node knows of the members and seeds that reject it.
 #[derive(Debug, Default)]
 pub(crate) struct Rejections {
     /// The last rejection, unless a member has admitted this node since.

@@ -15,7 +15,7 @@ use crate::state_machine::node::pending::{PendingRequest, Purpose};
 use crate::values::address::Url;
 use crate::values::event::{Event, Reason};
 use crate::values::id::NodeId;
-use crate::values::message::{Caller, MemberUpdate, MeshRejection};
+use crate::values::message::{Caller, MemberUpdate, MeshRejection, RequestError};
 use crate::values::record::Record;
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,22 +95,36 @@ impl Node {
             // Otherwise two nodes that reject each other would both stop.
             return;
         }
-        let is_established = self.join.has_joined() || self.leadership.leader().is_some();
-        if by.is_none() && is_established && !self.rejections.is_unanimous {
+        let reason = detail
+            .split_once(": ")
+            .map_or(detail, |(_field, reason)| reason);
+        self.note_rejecting_node(by, &request.to, reason);
+    }
+
+    /// Notes that the seed at `url` refuses this node before any merge policy sees it. It counts as a stranger even at the address of
+    /// a member: otherwise a member that returns with a wrong key would stop the leader.
+    pub(crate) fn note_refusing_seed(&mut self, url: &Url, failure: &RequestError) {
+        self.note_rejecting_node(None, url, &failure.to_string());
+    }
+
+    /// Notes that the node at `url` rejects this one. `by` is its id, if it is or was a member.
+    fn note_rejecting_node(&mut self, by: Option<NodeId>, url: &Url, reason: &str) {
+        if by.is_none() && self.is_established() && !self.rejections.is_unanimous {
             // A seed that was never a member may belong to another stage, so it stops only a node
             // that starts.
             return;
         }
-        let reason = detail
-            .split_once(": ")
-            .map_or(detail, |(_field, reason)| reason);
         self.rejections.last = Some(Rejection {
             by,
-            url: request.to.clone(),
+            url: url.clone(),
             reason: reason.to_owned(),
             age: Duration::ZERO,
         });
         self.review_rejections();
+    }
+
+    fn is_established(&self) -> bool {
+        self.join.has_joined() || self.leadership.leader().is_some()
     }
 
     /// Notes that the member `id` has accepted the record of this node.

@@ -308,6 +308,9 @@ impl Node {
         if let (RequestError::OtherMesh(other), true) = (failure, !request.purpose.is_joining()) {
             self.report_other_mesh(other, request.to.to_string());
         }
+        if request.purpose == Purpose::Join && failure.is_refusal_of_settings() {
+            self.note_refusing_seed(&request.to, failure);
+        }
         match &request.purpose {
             Purpose::Join | Purpose::Recall { .. } => self.seed_failed(&request.to, failure),
             Purpose::Digest => self.digest_rejected(&request.to, failure),

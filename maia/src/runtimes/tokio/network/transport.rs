@@ -399,13 +399,21 @@ fn failure(error: &Error) -> io::Error {
     let causes = || std::iter::successors(error.source(), |&cause| cause.source());
     let io = causes().find_map(|cause| cause.downcast_ref::<io::Error>());
     let mut http = causes().filter_map(|cause| cause.downcast_ref::<hyper::Error>());
-    let kind = match io.map(io::Error::kind) {
+    let kind = match io.map(kind_for_node) {
         _ if http.any(hyper::Error::is_parse) => io::ErrorKind::InvalidData,
         Some(kind) if error.is_connect() => kind,
         _ => io::ErrorKind::Other,
     };
     let causes: Vec<String> = causes().map(ToString::to_string).collect();
     io::Error::new(kind, causes.join(": "))
+}
+
+/// To a node, `PermissionDenied` means another key. The system reports it if a local firewall or a route forbids the connection.
+fn kind_for_node(error: &io::Error) -> io::ErrorKind {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied if error.raw_os_error().is_some() => io::ErrorKind::Other,
+        kind => kind,
+    }
 }
 
 const FORBIDDEN: &str =
@@ -448,5 +456,22 @@ impl Service<Name> for NodeResolver {
             let found: Vec<SocketAddr> = found.map(|ip| SocketAddr::new(ip, 0)).collect();
             Ok(found.into_iter())
         })
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_that_the_system_forbids_is_no_sign_of_another_key() {
+        const EPERM: i32 = 1;
+        const EACCES: i32 = 13;
+        for code in [EPERM, EACCES] {
+            let forbidden = io::Error::from_raw_os_error(code);
+            assert_eq!(kind_for_node(&forbidden), io::ErrorKind::Other);
+        }
+        let other_key = io::Error::new(io::ErrorKind::PermissionDenied, "it has another key");
+        assert_eq!(kind_for_node(&other_key), io::ErrorKind::PermissionDenied);
     }
 }
