@@ -6,6 +6,7 @@ mod fair_queueing;
 mod faulty_replica;
 mod own_gateway;
 mod own_sender;
+mod owners;
 mod replicas;
 mod scheduling;
 mod selection;

@@ -3,7 +3,7 @@
 use crate::load_balancing::selector::{
     Candidate, Capacity, LeastConnections, RequestInfo, Selector, is_any_half_open,
 };
-use crate::values::record::Fingerprint;
+use crate::values::owners::score;
 use crate::values::rng::Rng;
 
 /// Sends requests with the same [affinity key](RequestInfo::affinity_key) to the same member, unless it is much busier than
@@ -70,12 +70,4 @@ impl Selector for BoundedAffinity {
         });
         preferred.or_else(|| LeastConnections.select(request, available, rng))
     }
-}
-
-/// The same on every machine and in every release.
-pub(super) fn score(key: &str, id: &str) -> u64 {
-    let mut hash = Fingerprint::default();
-    hash.text(key);
-    hash.text(id);
-    hash.finish()
 }

@@ -1,10 +1,10 @@
 //! Conversations: later requests go where the earlier ones have left something in a cache.
 
-use crate::load_balancing::selector::affinity::score;
 use crate::load_balancing::selector::{
     Candidate, Capacity, LeastConnections, RequestInfo, Selector, is_any_half_open, least,
 };
 use crate::values::id::NodeId;
+use crate::values::owners::score;
 use crate::values::rng::Rng;
 use std::time::Duration;
 
