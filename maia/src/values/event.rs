@@ -236,6 +236,47 @@ impl fmt::Display for Reason {
 }
 
 impl Event {
+    /// Whether an operator should look at this event, so that it belongs in the log as a warning. That holds for a member that is
+    /// suspect or dead, a seed that fails, a conflict of addresses or ids, a node that is not admitted or not reached, a
+    /// [`QuorumProblem`](Self::QuorumProblem), a rejected command, and a panic of the leader's task. Joins, leaves, changes of the
+    /// leader and recoveries are no problems.
+    /// ```
+    /// fn log(event: &maia::Event) {
+    ///     let level = if event.is_problem() { "WARN" } else { "INFO" };
+    ///     eprintln!("{level} {event}");
+    /// }
+    /// ```
+    pub fn is_problem(&self) -> bool {
+        match self {
+            Self::Suspected(_)
+            | Self::Dead(_)
+            | Self::AddressConflict { .. }
+            | Self::SeedFailed { .. }
+            | Self::CommandRejected(_)
+            | Self::LeaderTaskPanicked { .. }
+            | Self::QuorumProblem(_)
+            | Self::DuplicateId { .. }
+            | Self::NotAdmitted { .. }
+            | Self::Unreached { .. } => true,
+            Self::Joined(_)
+            | Self::Recovered(_)
+            | Self::Left(_)
+            | Self::Forgotten(_)
+            | Self::Replaced { .. }
+            | Self::LeaderChanged { .. }
+            | Self::Refuted
+            | Self::JoinedThrough(_)
+            // Reused addresses cause this in a healthy mesh. A node with a wrong name reports `SeedFailed`.
+            | Self::OtherMesh { .. }
+            | Self::SelfAddress(_)
+            | Self::AddressForgotten(_)
+            | Self::QuorumProblemEnded(_)
+            // A task may be meant to run once in each term.
+            | Self::LeaderTaskReturned { .. }
+            | Self::Updated { .. } => false,
+        }
+    }
+
     /// One line for a log. `name` names the members of which the event only has an id.
     pub(crate) fn text(&self, name: impl Fn(&NodeId) -> String) -> String {
         match self {

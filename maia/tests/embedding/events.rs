@@ -265,3 +265,82 @@ fn only_dead_members_are_removed_on_request() {
     mesh.restart("eve");
     assert!(mesh.run_until(secs(20), Sim::is_whole).is_some());
 }
+
+#[test]
+fn a_rolling_restart_is_no_problem_and_each_fault_is_one() {
+    let has_problem = |mesh: &Sim| mesh.events().iter().any(|it| it.event.is_problem());
+    let mut mesh = Sim::new(1, &["ana", "bob", "eve"]);
+    mesh.run_for(secs(30));
+    for (name, seed) in [("eve", "ana"), ("bob", "ana"), ("ana", "bob")] {
+        mesh.leave(name);
+        mesh.run_for(secs(1));
+        mesh.start(name, &[seed]);
+        mesh.run_for(secs(30));
+    }
+    assert!(!has_problem(&mesh), "{:#?}", mesh.events());
+
+    type Fault = fn(&mut Sim);
+    type Pattern = fn(&Event) -> bool;
+    let faults: [(Fault, Pattern); 9] = [
+        (
+            |mesh| mesh.crash("bob"),
+            |event| matches!(event, Event::Suspected(_)),
+        ),
+        (
+            |mesh| mesh.crash("bob"),
+            |event| matches!(event, Event::Dead(_)),
+        ),
+        (
+            |mesh| mesh.deny("ana", "bob"),
+            |event| matches!(event, Event::NotAdmitted { .. }),
+        ),
+        (
+            |mesh| mesh.block("ana", "bob"),
+            |event| matches!(event, Event::Unreached { .. }),
+        ),
+        (
+            |mesh| mesh.start_as("eve", "bob.1", &["ana"]),
+            |event| matches!(event, Event::DuplicateId { .. }),
+        ),
+        (
+            |mesh| {
+                mesh.reserve("off");
+                mesh.start("eve", &["off"]);
+            },
+            |event| matches!(event, Event::SeedFailed { .. }),
+        ),
+        (
+            |mesh| {
+                mesh.config().expected_nodes = Some(9);
+                mesh.start("eve", &["ana"]);
+            },
+            |event| matches!(event, Event::QuorumProblem(_)),
+        ),
+        (
+            |mesh| mesh.command("ana", Command::Forget("bob.1".parse().expect("an id"))),
+            |event| matches!(event, Event::CommandRejected(_)),
+        ),
+        (
+            |mesh| {
+                let message = "oops".to_owned();
+                mesh.command(
+                    "ana",
+                    Command::LeaderTaskPanicked {
+                        message,
+                        pause: secs(1),
+                    },
+                );
+            },
+            |event| matches!(event, Event::LeaderTaskPanicked { .. }),
+        ),
+    ];
+    for (place, (fault, is_its_event)) in faults.into_iter().enumerate() {
+        let mut mesh = Sim::new(1, &["ana", "bob"]);
+        mesh.run_for(secs(10));
+        fault(&mut mesh);
+        mesh.run_for(secs(60));
+        let mut events = mesh.events().iter().map(|it| &it.event);
+        let event = events.find(|event| is_its_event(event));
+        assert_eq!(event.map(Event::is_problem), Some(true), "fault {place}");
+    }
+}
