@@ -44,6 +44,7 @@ pub struct Config {
     /// meshes with one name can merge when an address is reused.
     pub mesh: MeshNames,
     /// The addresses of the nodes to join through. Defaults to none, which starts a new mesh. List two or three, so that one may be off.
+    /// With serde, this is a list, or one text with commas.
     #[cfg_attr(feature = "wire", serde(deserialize_with = "read_seeds"))]
     pub seeds: Vec<Url>,
     /// Whether the mesh has a key. If so, the node rejects requests whose sender has not proved to the transport that
@@ -156,18 +157,25 @@ impl Default for Limits {
 }
 
 impl Config {
-    /// The defaults with these seeds, for example from the command line: `10.0.0.7:8000`. Blank entries beside an address are
-    /// ignored, such as that after a trailing comma.
+    /// The defaults with these seeds, for example from the command line: `10.0.0.7:8000`. An entry may list several addresses
+    /// with commas, as a variable does. Blank entries beside an address are ignored, such as that after a trailing comma.
+    /// ```
+    /// let config = maia::Config::with_seeds(["10.0.0.7:8000,billing-0.billing:8000"])?;
+    /// assert_eq!(config.seeds.len(), 2);
+    /// # Ok::<(), maia::Invalid>(())
+    /// ```
     ///
     /// # Errors
     /// If one of them is not an address, or if all are blank: a variable that was forgotten would give each instance a mesh of its
     /// own. Pass no entry at all to start a new mesh.
     pub fn with_seeds(seeds: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, Invalid> {
         let (mut urls, mut has_blank) = (Vec::new(), false);
-        for seed in seeds {
-            match seed.as_ref().trim() {
-                "" => has_blank = true,
-                seed => urls.push(Url::lenient(seed)?),
+        for entry in seeds {
+            for seed in entry.as_ref().split(',') {
+                match seed.trim() {
+                    "" => has_blank = true,
+                    seed => urls.push(Url::lenient(seed)?),
+                }
             }
         }
         if has_blank && urls.is_empty() {
@@ -254,9 +262,34 @@ impl Config {
 /// Reads addresses as people write them. `Url` itself accepts only the strict form that nodes exchange.
 #[cfg(feature = "wire")]
 fn read_seeds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Vec<Url>, D::Error> {
-    let seeds: Vec<String> = serde::Deserialize::deserialize(input)?;
+    // Binary formats do not say which type follows.
+    let seeds = if input.is_human_readable() {
+        input.deserialize_any(SeedsVisitor)?
+    } else {
+        input.deserialize_seq(SeedsVisitor)?
+    };
     let config = Config::with_seeds(seeds).map_err(serde::de::Error::custom)?;
     Ok(config.seeds)
+}
+
+#[cfg(feature = "wire")]
+struct SeedsVisitor;
+
+#[cfg(feature = "wire")]
+impl<'de> serde::de::Visitor<'de> for SeedsVisitor {
+    type Value = Vec<String>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a list of addresses such as 10.0.0.7:8000, or a text with commas between them")
+    }
+
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Self::Value, E> {
+        Ok(vec![text.to_owned()])
+    }
+
+    fn visit_seq<A: serde::de::SeqAccess<'de>>(self, list: A) -> Result<Self::Value, A::Error> {
+        serde::Deserialize::deserialize(serde::de::value::SeqAccessDeserializer::new(list))
+    }
 }
 
 #[cfg(test)]

@@ -106,6 +106,19 @@ fn settings_are_read_with_units_and_defaults() {
 }
 
 #[test]
+fn seeds_are_a_list_or_a_text_with_commas() {
+    let expected = Config::with_seeds(["10.0.0.1:9000", "[fd00::7]:9000"]).expect("two seeds");
+    for seeds in [
+        json!("10.0.0.1:9000,[fd00::7]:9000"),
+        json!(" 10.0.0.1:9000 , http://[fd00::7]:9000,"),
+        json!(["10.0.0.1:9000,[fd00::7]:9000"]),
+    ] {
+        let config = from_value::<Config>(json!({"seeds": seeds}));
+        assert_eq!(config.expect("it is valid"), expected);
+    }
+}
+
+#[test]
 fn wrong_settings_are_refused_with_what_is_expected() {
     let duration = "expected a duration such as 500ms";
     for (file, expected) in [
@@ -115,6 +128,9 @@ fn wrong_settings_are_refused_with_what_is_expected() {
         ),
         (json!({"limits": {"node": 3}}), "unknown field `node`"),
         (json!({"seeds": ["billing"]}), "expected a port"),
+        (json!({"seeds": "billing:9000,billing"}), "expected a port"),
+        (json!({"seeds": ""}), "found only blank entries"),
+        (json!({"seeds": 9000}), "or a text with commas"),
         (json!({"mesh": "a b"}), "expected 1 to 64 characters"),
         (json!({"dead_timeout": "2 weeks"}), duration),
         (json!({"dead_timeout": "-2s"}), duration),
