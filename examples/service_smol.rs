@@ -2,7 +2,7 @@
 use async_signal::{Signal, Signals};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Bytes, Incoming};
-use hyper::{Request, Response, StatusCode, client, server, service::service_fn};
+use hyper::{Method, Request, Response, StatusCode, client, server, service::service_fn};
 use maia::wire::{Endpoint, Peer};
 use maia::{Clock, Config, Driver, Handle, Identity, Instant, Rng, Transport, UnixTime, Url};
 use smol::net::{TcpListener, TcpStream};
@@ -25,7 +25,7 @@ fn main() -> Result<(), Error> {
         let listener = TcpListener::bind(own).await?;
         let (id, url) = (Rng::random().draw(), listener.local_addr()?.to_string());
         let mut me = Identity::new(id.to_string().parse()?, "worker".parse()?, url.parse()?);
-        me.services.push("jobs".parse()?);
+        me.services.push("reports".parse()?);
         let clock = Time(std::time::Instant::now());
         let (driver, node) = Driver::new(config, me, Http, clock, Rng::random())?;
         let driver = driver.on_event(|event| eprintln!("{event}"));
@@ -61,26 +61,26 @@ async fn respond(
         return Ok(answer.await.ok_or("the node has stopped")?.map(Full::from));
     }
     Ok(match head.uri.path() {
-        "/jobs" => job(&node, body).await?.map(Full::from),
         "/run" => {
             let _running = node.running(); // the others see how busy this instance is
             Timer::after(Duration::from_secs(1)).await;
             let me = node.view().me().map(|me| me.url().to_string());
             let me = me.unwrap_or_default();
-            let job = String::from_utf8_lossy(&body);
-            Response::new(format!("{job}: done at {me}\n").into())
+            let name = String::from_utf8_lossy(&body);
+            Response::new(format!("{name}: done at {me}\n").into())
         }
-        _ => status(StatusCode::NOT_FOUND).map(Full::from),
+        _ if head.method == Method::POST => forward(&node, body).await?.map(Full::from),
+        _ => status(StatusCode::METHOD_NOT_ALLOWED).map(Full::from),
     })
 }
 
-/// A client has a job: the least busy instance runs it. If that instance fails or hangs, another one runs it again.
-async fn job(node: &Handle, job: Bytes) -> Result<Response<Bytes>, Error> {
-    let mut members = node.choose_service("jobs");
+/// A client orders a report: the least busy instance runs it. If that instance fails or hangs, another one runs it again.
+async fn forward(node: &Handle, name: Bytes) -> Result<Response<Bytes>, Error> {
+    let mut members = node.choose_service("reports");
     while let Some(member) = members.next().await {
-        let request = Request::post("/run").body(Full::new(job.clone()))?;
+        let request = Request::post("/run").body(Full::new(name.clone()))?;
         let hangs = async {
-            Timer::after(Duration::from_secs(5)).await; // more than a job takes
+            Timer::after(Duration::from_secs(5)).await; // more than a report takes
             Err("no response in time".into())
         };
         match smol::future::or(call(member.url(), request), hangs).await {

@@ -109,7 +109,7 @@ async fn send(address: SocketAddr, method: &str, path: &str, body: &str) -> (Sta
 async fn nine_jobs(address: SocketAddr) -> Vec<usize> {
     let mut jobs = JoinSet::new();
     for _ in 0..9 {
-        jobs.spawn(ask(address, "POST", "/jobs"));
+        jobs.spawn(ask(address, "POST", "/"));
     }
     let mut responses = jobs.join_all().await;
     responses.sort_by(|(_, one), (_, other)| one.cmp(other));
@@ -240,10 +240,10 @@ async fn the_service_leaves_at_sigterm_although_a_client_has_sent_half_a_request
     let mut client = TcpStream::connect(second.address)
         .await
         .expect("it listens");
-    let half = b"POST /jobs HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\nhalf";
+    let half = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\nhalf";
     client.write_all(half).await.expect("it reads");
     // A whole job takes a second, and shows that the instance has read the half one.
-    assert_eq!(ask(second.address, "POST", "/jobs").await.0, StatusCode::OK);
+    assert_eq!(ask(second.address, "POST", "/").await.0, StatusCode::OK);
     second.signal("-TERM").await;
     let end = timeout(TIMEOUT, second.process.wait()).await;
     assert!(end.expect("it ends").expect("it has a status").success());

@@ -8,11 +8,11 @@ use tokio::task::JoinSet;
 
 async fn call(mesh: Mesh, path: &str) -> StatusCode {
     let request = Request::post(path).body(String::new()).expect("a path");
-    let response = mesh.client("jobs").late_binding().send(request).await;
+    let response = mesh.client("reports").late_binding().send(request).await;
     response.expect("a response").status()
 }
 
-async fn job(mesh: State<Mesh>) -> StatusCode {
+async fn forward(mesh: State<Mesh>) -> StatusCode {
     call(mesh.0, "/run").await
 }
 
@@ -23,19 +23,19 @@ async fn more_jobs_than_slots_do_not_block_each_other() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it is bound");
     let mut me = maia::identity("worker", address).expect("a valid name");
-    me.services.push("jobs".parse().expect("a label"));
+    me.services.push("reports".parse().expect("a label"));
     let mesh = Mesh::join(Config::default(), me).await.expect("it starts");
     // In the guide
     let work = Router::new()
         .route("/run", post(run))
         .with_state(mesh.clone());
     let routes = Router::new()
-        .route("/jobs", post(job))
+        .route("/", post(forward))
         .fallback_service(mesh.limit(4, 100, work))
         .with_state(mesh.clone());
     // In the guide up to here.
     tokio::spawn(mesh.serve_with(listener, routes));
-    let jobs: JoinSet<_> = (0..12).map(|_| call(mesh.clone(), "/jobs")).collect();
+    let jobs: JoinSet<_> = (0..12).map(|_| call(mesh.clone(), "/")).collect();
     assert_eq!(jobs.join_all().await, [StatusCode::OK; 12]);
 }
 

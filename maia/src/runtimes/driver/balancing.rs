@@ -38,7 +38,7 @@ impl Handle {
         Choices::new(self, self.selector(), capability)
     }
 
-    /// As [`Handle::choose`], for a service by its name: `node.choose_service("jobs")`.
+    /// As [`Handle::choose`], for a service by its name: `node.choose_service("reports")`.
     pub fn choose_service(&self, name: &str) -> Choices<'_> {
         Choices::for_service(self, self.selector(), name)
     }
