@@ -3,7 +3,6 @@
 
 mod embed;
 mod own_rules;
-mod schedule;
 mod simulate;
 mod without_network;
 

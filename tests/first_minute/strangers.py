@@ -111,7 +111,7 @@ def example_starts():
     yield Start("local_cluster", ports=5)
     yield Start("hello")
     yield Start("embed")
-    for line in ["service {}", "schedule {}", "env jobs {} folder", "shared_state {}", "agent {} 127.0.0.1:8000", "own_rules prod eu-1 {}"]:
+    for line in ["service {}", "env jobs {} folder", "shared_state {}", "agent {} 127.0.0.1:8000", "own_rules prod eu-1 {}"]:
         yield Start(line.format("127.0.0.1:9001"))
         yield Start(line.format(f"{OWNER}:9001"), refuses=LIBRARY_REFUSES)
     yield Start(f"MESH_KEY={KEY} service {OWNER}:9001")

@@ -18,7 +18,7 @@ trap 'rm -r "$project"' EXIT
     printf 'serde_json = "1"\n' # for the agent
 } >"$project/Cargo.toml"
 mkdir -p "$project/src/bin"
-cp examples/{hello,service,schedule,agent,own_rules,without_network}.rs "$project/src/bin"
+cp examples/{hello,service,agent,own_rules,without_network}.rs "$project/src/bin"
 
 export CARGO_TARGET_DIR=$PWD/target/embed RUSTFLAGS='-D warnings'
 cargo check --manifest-path "$project/Cargo.toml"

@@ -6,6 +6,7 @@ mod grpc;
 mod hello;
 mod jobs;
 mod limit;
+mod sharded_cache;
 mod shared_state;
 
 use http_body_util::{BodyExt, Full};
@@ -181,14 +182,7 @@ async fn another_instance_runs_the_jobs_of_a_frozen_one() {
 
 #[tokio::test]
 async fn each_example_for_deployments_joins_the_mesh_that_a_variable_names() {
-    for name in [
-        "agent",
-        "jobs",
-        "schedule",
-        "service",
-        "service_smol",
-        "shared_state",
-    ] {
+    for name in ["agent", "jobs", "service", "service_smol", "shared_state"] {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .expect("a port");
