@@ -61,8 +61,9 @@ part_mechanisms() {
 
 # The benchmarks and the other tools for developers run once, briefly. Their figures mean nothing here.
 part_tools() {
-    step 'compilation of the benchmarks' cargo build --locked --release --bin failover --bin peers --bin proxy --bin astromeshd --bin astromeshctl
+    step 'compilation of the benchmarks' cargo build --locked --release --bin failover --bin peers --bin proxy --bin rollout --bin astromeshd --bin astromeshctl
     step 'the comparison with other libraries' target/release/peers --nodes 16 --comparison
+    step 'the benchmark of rollouts' target/release/rollout --runs 1
     if conda_tool etcd=3.4.16; then
         step 'the benchmark of failover' target/release/failover --runs 1
     else

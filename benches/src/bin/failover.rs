@@ -41,7 +41,7 @@ struct Options {
     seeds: Vec<String>,
 }
 
-/// A member of `maia` votes only 16 s after its start.
+/// The member of `maia` with the greatest id may take over 10 s after its start.
 const START_TIME: Duration = Duration::from_secs(18);
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Both programs print these words.
