@@ -1,10 +1,10 @@
 //! The locks that keep two processes from storing their data in one folder.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::Path;
 use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 const LOCK: &str = "lock";
 
@@ -50,11 +50,6 @@ pub fn try_existing_locks(folder: &Path) -> Option<Vec<File>> {
     let files: Vec<File> = LOCKS.into_iter().flat_map(open).collect();
     let is_taken = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
     (!files.iter().any(is_taken)).then_some(files)
-}
-
-/// When a node last started with this folder.
-pub(super) fn last_start(folder: &Path) -> Option<SystemTime> {
-    fs::metadata(folder.join(LOCK)).ok()?.modified().ok()
 }
 
 #[expect(clippy::disallowed_methods, reason = "it blocks its thread")]

@@ -10,13 +10,14 @@ mod tests;
 use crate::config::error::ConfigError;
 use crate::config::settings::Environment;
 use crate::identity::machine::Machine;
-use crate::storage::lock::{LOCKS, last_start, try_existing_locks};
+use crate::storage::lock::{LOCKS, try_existing_locks};
 use crate::text::text_file;
 use maia::Name;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 pub(super) const FILE: &str = "owner.json";
 
@@ -99,35 +100,46 @@ impl Owner {
             it.has_owner(|owner| owner.machine.as_ref().is_some_and(|it| it.is_same(machine)))
         };
         let is_container = *machine == Machine::Container;
-        let own: Vec<_> = (all.iter().filter(is_of_machine).filter(|it| it.is_free())).collect();
-        match (&own[..], latest(&own)) {
-            ([only], _) => return Ok(only.path.clone()),
-            (_, Some(latest)) if is_container => return Ok(latest),
-            (_, Some(_)) => return Err(self.unclear(parent, &own)),
-            (_, None) => {}
+        let own: Vec<_> = all.iter().filter(is_of_machine).collect();
+        match successor_of(&own) {
+            Some(last) if is_container || own.len() == 1 => return Ok(last),
+            Some(_) => return Err(self.unclear(parent, &own)),
+            None => {}
         }
         if let Some(found) = all.iter().find(|it| it.path == by_name) {
-            // Another machine had this name once.
-            return match found.owner.is_some() && !is_of_machine(&found) {
-                true => Err(self.unclear(parent, &[found])),
-                false => Ok(by_name),
+            return match (&found.owner, is_of_machine(&found)) {
+                // Another machine had this name once.
+                (Some(_), false) => Err(self.unclear(parent, &[found])),
+                // Another container has taken the folder while this one was stopped.
+                (Some(_), true) if is_container => Ok(unused_beside(&by_name)),
+                _ => Ok(by_name),
             };
         }
         // Each node of this release leaves a record, so only the first one can be the owner of a folder without.
         if all.iter().any(|it| it.owner.is_some()) {
             return Ok(by_name);
         }
-        let earlier: Vec<_> = all
-            .iter()
-            .filter(|it| it.is_free() && it.has_data())
-            .collect();
-        let mut of_containers = earlier.clone();
-        of_containers.retain(|it| is_container && is_container_id(&first_name(&it.path)));
-        match latest(&of_containers) {
-            Some(latest) => Ok(latest),
-            None if earlier.is_empty() => Ok(by_name),
-            None => Err(self.unclear(parent, &earlier)),
+        let mut earlier: Vec<_> = all.iter().filter(|it| it.has_data()).collect();
+        if is_container {
+            earlier.retain(|it| is_container_id(&first_name(&it.path)));
+            return Ok(successor_of(&earlier).unwrap_or(by_name));
         }
+        match &earlier[..] {
+            [only] if only.is_free() => Err(self.unclear(parent, &earlier)),
+            // Several folders are those of nodes with chosen names, or of machines that share the home folder.
+            _ => Ok(by_name),
+        }
+    }
+
+    /// What the folder says after this node has taken it from the `last` owner. Under the same name, another machine may be a clone that
+    /// is about to be renamed, and must not keep its copy then.
+    pub(super) fn record_after(&self, last: Option<Self>) -> Self {
+        let is_other_machine = |last: &Self| match (&last.machine, &self.machine) {
+            (Some(last), Some(present)) => !last.is_same(present),
+            _ => false,
+        };
+        last.filter(|last| last.name == self.name && is_other_machine(last))
+            .unwrap_or_else(|| self.clone())
     }
 
     /// The name with which the node of this `folder` began. The programs on its machine keep it as their client name.
@@ -175,6 +187,12 @@ impl Candidate {
         try_existing_locks(&self.path).is_some()
     }
 
+    fn last_change(&self) -> Option<SystemTime> {
+        let entries = fs::read_dir(&self.path).ok()?.flatten();
+        let times = entries.flat_map(|entry| entry.metadata()?.modified());
+        times.max()
+    }
+
     /// A node that is starting has made its folder, and may not have locked it yet.
     fn has_data(&self) -> bool {
         let mut entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
@@ -182,9 +200,19 @@ impl Candidate {
     }
 }
 
-fn latest(folders: &[&Candidate]) -> Option<PathBuf> {
-    let latest = folders.iter().max_by_key(|it| last_start(&it.path))?;
-    Some(latest.path.clone())
+/// The folder that was changed last. `None` while one of them is in use, because the others lack its revocations and deletions.
+fn successor_of(folders: &[&Candidate]) -> Option<PathBuf> {
+    let last = folders.iter().max_by_key(|it| it.last_change())?;
+    let are_free = folders.iter().all(|it| it.is_free());
+    are_free.then(|| last.path.clone())
+}
+
+fn unused_beside(folder: &Path) -> PathBuf {
+    let mut path = folder.to_owned();
+    while path.exists() {
+        path.add_extension("new");
+    }
+    path
 }
 
 fn first_name(folder: &Path) -> String {

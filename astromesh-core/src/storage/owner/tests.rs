@@ -29,7 +29,13 @@ fn named(name: &str) -> Owner {
     }
 }
 
-/// A home folder. The nodes in it have started in the order of their folders.
+fn change_at(file: &Path, seconds: u64) {
+    let file = File::options().write(true).open(file).expect("it exists");
+    let time = UNIX_EPOCH + Duration::from_secs(seconds);
+    file.set_modified(time).expect("it is writable");
+}
+
+/// A home folder. The nodes in it have run in the order of their folders.
 struct Home(TempDir);
 
 impl Home {
@@ -39,13 +45,13 @@ impl Home {
             let path = home.path(name);
             fs::create_dir(&path).expect("it is new");
             fs::write(path.join("sessions.jsonl"), "").expect("it is writable");
-            let lock = lock_folder(&path).expect("it is free");
-            let time = UNIX_EPOCH + Duration::from_secs(seconds);
-            lock.set_modified(time).expect("it is writable");
-            lock.unlock().expect("it is locked");
+            drop(lock_folder(&path).expect("it is free"));
             if let Some(owner) = owner {
                 let text = serde_json::to_string(owner).expect("it is JSON");
                 fs::write(path.join(FILE), text).expect("it is writable");
+            }
+            for entry in fs::read_dir(&path).expect("it exists").flatten() {
+                change_at(&entry.path(), seconds);
             }
         }
         home
@@ -142,19 +148,54 @@ fn of_several_own_folders_only_a_container_chooses_one() {
 
     let home = Home::new(&["b", "c", "a"].map(|name| (name, Some(container(name)))));
     assert_eq!(home.find(&container("c")), "c");
-    let _running = home.run("a");
-    assert_eq!(home.find(&container("new")), "c");
+    assert_eq!(home.find(&container("new")), "a");
+    change_at(&home.path("b").join("sessions.jsonl"), 9);
+    assert_eq!(home.find(&container("new")), "b");
+}
+
+/// The stopped one lacks the revocations and the deletions of the running one.
+#[test]
+fn no_node_takes_a_folder_beside_a_running_node_of_its_machine() {
+    let machines: [fn(&str) -> Owner; 2] = [container, |name| host(name, "1", &["a"])];
+    for node in machines {
+        for running in ["a", "b"] {
+            let home = Home::new(&["a", "b"].map(|name| (name, Some(node(name)))));
+            let _running = home.run(running);
+            assert_eq!(home.find(&node("new")), "new");
+        }
+    }
 }
 
 #[test]
-fn a_folder_of_an_earlier_release_is_unclear_under_another_name() {
+fn a_container_whose_folder_another_one_has_taken_begins_a_new_one() {
+    let home = Home::new(&[("a", Some(container("b")))]);
+    let running = home.run("a");
+    assert_eq!(home.find(&container("a")), "a.new");
+    running.unlock().expect("it is locked");
+    assert_eq!(home.find(&container("a")), "a");
+}
+
+#[test]
+fn a_clone_that_first_runs_under_the_name_of_its_original_does_not_keep_the_copy() {
+    let original = host("desk", "1", &["a"]);
+    let record = host("desk", "1", &["b"]).record_after(Some(original));
+    let home = Home::new(&[("desk", Some(record))]);
+    assert_eq!(home.find(&host("desk", "1", &["b"])), "desk");
+    assert_eq!(home.find(&host("copy", "1", &["b"])), "copy");
+}
+
+#[test]
+fn a_single_folder_of_an_earlier_release_is_unclear_under_another_name() {
     let (home, new) = (Home::new(&[("desk", None)]), host("new", "1", &["a"]));
     assert_eq!(home.find(&host("desk", "1", &["a"])), "desk");
     assert_eq!(home.find(&named("new")), "new");
     home.assert_unclear(&new, &["desk"]);
-    home.assert_unclear(&container("0123456789ab"), &["desk"]);
+    assert_eq!(home.find(&container("pod-x7k2p")), "pod-x7k2p");
     let _running = home.run("desk");
     assert_eq!(home.find(&new), "new");
+
+    let tutorial = Home::new(&["gateway", "worker-1", "worker-2"].map(|name| (name, None)));
+    assert_eq!(tutorial.find(&new), "new");
 
     let shared = Home::new(&[("desk", None), ("pi", Some(host("pi", "2", &[])))]);
     assert_eq!(shared.find(&new), "new");
@@ -168,4 +209,6 @@ fn a_container_takes_the_last_folder_of_its_predecessors_of_an_earlier_release()
         ("gateway", None),
     ]);
     assert_eq!(home.find(&container("aaaaaaaaaaaa")), "0123456789ab");
+    let _running = home.run("ffffffffffff");
+    assert_eq!(home.find(&container("aaaaaaaaaaaa")), "aaaaaaaaaaaa");
 }
