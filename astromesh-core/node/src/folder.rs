@@ -25,6 +25,9 @@ pub(crate) async fn open(settings: &Settings) -> Result<Arc<NodeFolder>, ConfigE
 pub async fn record_key(settings: &Settings) -> Result<(), ConfigError> {
     if settings.key.is_some() {
         let folder = open(settings).await?;
+        if !folder.is_locked() {
+            key_record::record(settings, &folder);
+        }
         folder.flush().await;
         folder.close();
     }

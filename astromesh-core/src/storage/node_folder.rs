@@ -21,6 +21,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How soon the node notices that somebody has deleted a file which it could not read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -41,6 +42,7 @@ pub struct NodeFolder {
     /// Held while a thread tries to get the lock, which blocks.
     locking: Mutex<()>,
     users: Mutex<Users>,
+    has_locked: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -80,7 +82,7 @@ impl NodeFolder {
         };
         let (file, stored) = folder.state_file(owner::FILE, "the owner of its folder");
         if folder.is_locked() || stored.is_missing() {
-            file.set(&owner);
+            file.set(&owner.record_after(stored.ok()));
         }
         let first_name = folder.path().map(|path| owner.first_name(path));
         Ok(Self {
@@ -172,6 +174,7 @@ impl NodeFolder {
         let (lock, mut users) = (Arc::new(lock?), self.users.lock());
         if !users.is_closed {
             users.lock = Some(Arc::clone(&lock));
+            self.has_locked.send_replace(true);
         }
         Ok(lock)
     }
@@ -179,6 +182,19 @@ impl NodeFolder {
     /// Whether this process has the [lock](Self::lock).
     pub fn is_locked(&self) -> bool {
         self.users.lock().lock.is_some()
+    }
+
+    /// Runs `work` as soon as this process has the [lock](Self::lock), which may be at once, or never. Call it within a runtime.
+    pub fn when_locked(&self, work: impl FnOnce() + Send + 'static) {
+        if self.is_locked() {
+            return work();
+        }
+        let mut has_locked = self.has_locked.subscribe();
+        tokio::spawn(async move {
+            if has_locked.wait_for(|has_locked| *has_locked).await.is_ok() {
+                work();
+            }
+        });
     }
 
     /// Reads the file `name`, which has `data`, such as "the revoked clients". It blocks. Call it within a runtime, which then does the writes.

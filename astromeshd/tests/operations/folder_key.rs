@@ -233,3 +233,23 @@ async fn a_node_that_had_a_key_starts_without_one_only_on_request() {
         node.stop().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_process_with_a_key_records_it_only_if_it_takes_the_folder_over() {
+    for takes_over in [false, true] {
+        let home = TempDir::new().unwrap();
+        let node = || TestNode::new("laptop").home(&home);
+        let first = node().start().await;
+        let second = node().key(&Key::generate().expose()).start().await;
+        if takes_over {
+            first.stop().await;
+            let record = home.path().join("node-laptop/key.json");
+            eventually("it has recorded its key", || record.exists()).await;
+            second.stop().await;
+        } else {
+            second.stop().await;
+            first.stop().await;
+        }
+        assert_eq!(Daemon::start(node().settings()).await.is_err(), takes_over);
+    }
+}

@@ -6,7 +6,7 @@
 use crate::administration::stored_drain;
 use astromesh_copies::MODEL_HISTORY_FILE;
 use astromesh_core::config::error::ConfigError;
-use astromesh_core::config::settings::{PlainNodes, Settings};
+use astromesh_core::config::settings::{MeshKey, PlainNodes, Settings};
 use astromesh_core::storage::{NodeFolder, Stored};
 use astromesh_mesh::{FORMER_MEMBERS_FILE, FormerMesh};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,8 @@ const LOG: &str = "astromeshd::daemon";
 
 /// It is there while the node requires a key. A damaged one counts too.
 const FILE: &str = "key.json";
+
+const DATA: &str = "which key it had";
 
 /// These files are about the machine, whatever mesh it is in.
 const KEPT: [&str; 3] = [FILE, stored_drain::FILE, MODEL_HISTORY_FILE];
@@ -29,6 +31,15 @@ struct KeyRecord {
     ids: Vec<String>,
 }
 
+impl KeyRecord {
+    fn of(key: &MeshKey) -> Self {
+        Self {
+            source: key.source.clone(),
+            ids: key.keys.ids().map(|id| id.to_string()).collect(),
+        }
+    }
+}
+
 /// Makes the folder belong to the present key.
 ///
 /// # Errors
@@ -37,22 +48,15 @@ pub(super) fn claim(settings: &Settings, folder: &NodeFolder) -> Result<(), Conf
     let Some(path) = folder.path() else {
         return Ok(());
     };
-    let (file, last) = folder.state_file::<KeyRecord>(FILE, "which key it had");
+    let (file, last) = folder.state_file::<KeyRecord>(FILE, DATA);
     let had_key = !last.is_missing();
     match &settings.key {
         Some(key) => {
-            let record = KeyRecord {
-                source: key.source.clone(),
-                ids: key.keys.ids().map(|id| id.to_string()).collect(),
-            };
             if let Some(former) = FormerMesh::read(folder)
                 && !former.has_key(Some(&key.keys))
-                && has_changed(&last, &record, &former)
+                && has_changed(&last, &KeyRecord::of(key), &former)
             {
                 set_aside(folder, path)?;
-            }
-            if settings.requires_key() {
-                file.set(&record);
             }
         }
         None if had_key && settings.api.plain != PlainNodes::Accepted => {
@@ -60,10 +64,25 @@ pub(super) fn claim(settings: &Settings, folder: &NodeFolder) -> Result<(), Conf
         }
         None => {}
     }
-    if had_key && !settings.requires_key() && folder.is_locked() {
-        file.remove();
+    // Without the lock, this may be a second process beside the node whose folder it is.
+    match required(settings) {
+        Some(record) => folder.when_locked(move || file.set(&record)),
+        None if had_key => folder.when_locked(move || file.remove()),
+        None => {}
     }
     Ok(())
+}
+
+/// Records the key of the node whose folder this is, even while that node runs.
+pub(super) fn record(settings: &Settings, folder: &NodeFolder) {
+    if let Some(record) = required(settings) {
+        folder.state_file(FILE, DATA).0.set(&record);
+    }
+}
+
+fn required(settings: &Settings) -> Option<KeyRecord> {
+    let key = settings.key.as_ref().filter(|_| settings.requires_key());
+    key.map(KeyRecord::of)
 }
 
 /// Whether the key is new for this folder. Release 0.2.0 kept no record, and may have used the folder with another key since it left.
