@@ -246,11 +246,20 @@ change_package() {
 the_package_goes_back() { change_package /earlier.deb /earlier; }
 the_package_upgrades() { change_package /astromesh.deb /opt; }
 
+# In another mesh, the node begins without the session and the revocation of the last one.
+begin_in_the_new_mesh() {
+    new_tokens
+    within 60 says 'status 200' chat guest
+    as_root "grep -q trip $state/left-*/sessions.jsonl"
+    with_sudo_if_advised 'astromeshctl key revoke guest'
+    remember turns 0
+}
+
 a_move_by_the_manual() {
     remember mesh studio
     start_peer
     type_block 'sudo astromeshd --join' "s/astromeshd --join .*/$(join_command)/"
-    new_tokens
+    begin_in_the_new_mesh
     stop_peer
 }
 
@@ -264,7 +273,7 @@ a_move_by_the_errors() {
     with_sudo_if_advised 'astromeshctl mesh leave'
     fails_with_advice "sudo $join"
     as_user "sudo $join; test ! -e .astromesh/runtime.yaml"
-    new_tokens
+    begin_in_the_new_mesh
     stop_peer
 }
 
