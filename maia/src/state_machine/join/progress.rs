@@ -100,7 +100,10 @@ impl Join {
     /// Whether no seed has answered its last attempt. Former members that reject this node count only if all of them do: other
     /// machines may have their addresses by now.
     fn is_alone(&self) -> bool {
-        let is_silent = |outcome: &Option<Result<(), FailedAttempt>>| matches!(outcome, Some(Err(failed)) if failed.cause == SeedFailure::Silent);
+        let is_silent = |outcome: &Option<Result<(), FailedAttempt>>| match outcome {
+            Some(Err(failed)) => failed.cause == SeedFailure::Silent,
+            _ => false,
+        };
         let is_any_silent = self.outcomes().any(|(_, outcome)| is_silent(outcome));
         self.outcomes().all(|(url, outcome)| {
             let is_failed_former_member = matches!(outcome, Some(Err(_))) && !self.is_seed(url);
