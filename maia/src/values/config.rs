@@ -287,6 +287,11 @@ impl<'de> serde::de::Visitor<'de> for SeedsVisitor {
         Ok(vec![text.to_owned()])
     }
 
+    /// YAML has this for a list whose entries are all comments.
+    fn visit_unit<E: serde::de::Error>(self) -> Result<Self::Value, E> {
+        Ok(Vec::new())
+    }
+
     fn visit_seq<A: serde::de::SeqAccess<'de>>(self, list: A) -> Result<Self::Value, A::Error> {
         serde::Deserialize::deserialize(serde::de::value::SeqAccessDeserializer::new(list))
     }

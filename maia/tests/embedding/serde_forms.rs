@@ -116,6 +116,9 @@ fn seeds_are_a_list_or_a_text_with_commas() {
         let config = from_value::<Config>(json!({"seeds": seeds}));
         assert_eq!(config.expect("it is valid"), expected);
     }
+    // As `seeds:` without entries in YAML.
+    let config = from_value::<Config>(json!({"seeds": null}));
+    assert_eq!(config.expect("it is valid"), Config::default());
 }
 
 #[test]
