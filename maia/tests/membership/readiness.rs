@@ -152,6 +152,11 @@ fn a_stranger_at_the_address_of_a_seed_does_not_stop_a_lone_leader() {
     assert_throughout(&mut mesh, secs(120), |mesh| {
         leads(mesh, "bob") && is_ready(mesh, "bob")
     });
+    mesh.command("bob", Command::Drain);
+    mesh.run_for(secs(60));
+    mesh.command("bob", Command::Undrain);
+    mesh.run_for(secs(6));
+    assert!(leads(&mesh, "bob") && is_ready(&mesh, "bob"));
 }
 
 #[test]

@@ -26,6 +26,7 @@ impl Node {
             self.succession = Succession::default();
             self.elect_by_rule()
         };
+        self.join.has_named_leader |= leader.is_some();
         let replaced = self.leadership.replace(leader.as_ref(), self.now);
         if let Some((before, lasted)) = replaced {
             self.publication.changed();

@@ -28,6 +28,8 @@ pub(crate) struct Join {
     has_joined: bool,
     /// Whether all seeds have been silent at one time since the node began to join.
     has_been_alone: bool,
+    /// Whether the node has named a leader since it began to join.
+    pub(crate) has_named_leader: bool,
     /// How often it has tried, at most [`LONGEST_PAUSE`].
     attempts: u32,
     /// The next attempt.
@@ -72,6 +74,7 @@ impl Join {
             awaits_first_seeds: config.seeds_follow && config.seeds.is_empty(),
             has_joined: false,
             has_been_alone: false,
+            has_named_leader: false,
             attempts: 0,
             due: now,
             introductions: VecDeque::new(),
@@ -85,7 +88,7 @@ impl Join {
     pub(crate) fn begin_again(&mut self, now: Instant) {
         self.former.begin_again();
         self.has_joined = self.is_its_only_seed();
-        self.has_been_alone = false;
+        (self.has_been_alone, self.has_named_leader) = (false, false);
         (self.attempts, self.due) = (0, now);
     }
 

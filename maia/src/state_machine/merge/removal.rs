@@ -123,8 +123,9 @@ impl Node {
         self.review_rejections();
     }
 
+    /// A lone leader stays established while it drains or sleeps.
     fn is_established(&self) -> bool {
-        self.join.has_joined() || self.leadership.leader().is_some()
+        self.join.has_joined() || self.join.has_named_leader || self.leadership.leader().is_some()
     }
 
     /// Notes that the member `id` has accepted the record of this node.
