@@ -45,6 +45,19 @@ fn start_all(mesh: &mut Sim, names: &[&str]) {
     run(mesh, secs(30));
 }
 
+/// The same for an instance that has called `Mesh::lead`.
+fn start_with_task(mesh: &mut Sim, name: &str) {
+    start(mesh, name);
+    mesh.command(name, Command::AddLeaderTask);
+}
+
+fn start_all_with_task(mesh: &mut Sim, names: &[&str]) {
+    for name in names {
+        start_with_task(mesh, name);
+    }
+    run(mesh, secs(30));
+}
+
 /// Starts a node that sends and reads the messages of 0.2.0, which have no promise and no clearance.
 fn start_as_last_release(mesh: &mut Sim, name: &str, seed: &str) {
     intercepted::start_configured(mesh, name, seed, |node, now, mut input| {
@@ -141,15 +154,16 @@ fn roll_out(mesh: &mut Sim, names: &[&str], replacement: Replacement) -> Duratio
                 let running = mesh.running();
                 let seeds: Vec<&str> = running.iter().map(String::as_str).collect();
                 mesh.start_as(old, &id, &seeds);
+                mesh.command(old, Command::AddLeaderTask);
                 pause += run(mesh, secs(3));
             }
             Replacement::Elsewhere => {
                 pause += stop(mesh, old);
-                start(mesh, &format!("{old}2"));
+                start_with_task(mesh, &format!("{old}2"));
                 pause += run(mesh, secs(3));
             }
             Replacement::Surge => {
-                start(mesh, &format!("{old}2"));
+                start_with_task(mesh, &format!("{old}2"));
                 pause += run(mesh, secs(3));
                 pause += stop(mesh, old);
             }
@@ -174,7 +188,7 @@ fn check_rollouts(is_expected: bool, prepare: impl Fn(&mut Sim)) {
             for _ in 0..2 {
                 let mut mesh = empty(seed, is_expected.then_some(most));
                 prepare(&mut mesh);
-                start_all(&mut mesh, &names);
+                start_all_with_task(&mut mesh, &names);
                 let pause = roll_out(&mut mesh, &names, replacement);
                 assert!(
                     pause <= millis(500),
@@ -210,7 +224,7 @@ fn a_rollout_on_a_slow_link_pauses_the_task_for_some_round_trips() {
             let mut mesh = empty(seed, expected);
             mesh.network().delay_at_least = millis(40);
             mesh.network().delay_at_most = millis(60);
-            start_all(&mut mesh, &NAMES[..3]);
+            start_all_with_task(&mut mesh, &NAMES[..3]);
             let pause = roll_out(&mut mesh, &["cid", "bob", "ana"], Replacement::InPlace);
             assert!(pause < secs(3), "seed {seed}, {expected:?}: {pause:?}");
         }
@@ -234,8 +248,8 @@ fn a_complete_mesh_has_its_first_lease_without_abstaining() {
 fn a_short_surge_is_enough_for_a_roll_call() {
     for seed in 0..5 {
         let mut mesh = empty(seed, Some(4));
-        start_all(&mut mesh, &NAMES[1..4]);
-        start(&mut mesh, "ana");
+        start_all_with_task(&mut mesh, &NAMES[1..4]);
+        start_with_task(&mut mesh, "ana");
         let mut pause = run(&mut mesh, millis(100));
         pause += stop(&mut mesh, "dan");
         pause += run(&mut mesh, secs(20));
@@ -253,6 +267,16 @@ fn a_leader_that_drains_or_is_replaced_hands_over_at_once() {
     start(&mut mesh, "eve");
     assert!(run(&mut mesh, secs(30)) <= millis(100));
     assert_eq!(leader(&mesh), "eve");
+}
+
+/// Such a program checks the lease before each action, so its last action may still run.
+#[test]
+fn with_votes_a_successor_without_a_task_waits_for_a_twentieth_of_the_lease() {
+    let mut mesh = empty(1, Some(3));
+    start_all(&mut mesh, &NAMES[..3]);
+    mesh.command("cid", Command::Drain);
+    let pause = run(&mut mesh, secs(10));
+    assert!((millis(740)..millis(1_600)).contains(&pause), "{pause:?}");
 }
 
 #[test]

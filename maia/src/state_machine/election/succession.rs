@@ -310,7 +310,7 @@ impl Node {
 
     /// Asks for votes if that is due, and begins the lease a moment after a majority has voted. In that moment the other answers
     /// arrive with their terms, and a leader that has just returned its votes ends its task. A [unanimous](super::handover) ballot
-    /// needs no such moment.
+    /// needs no such moment, unless the program has no task: it then checks the lease before each action, which may still run.
     fn run_ballot(&mut self) {
         let is_due = self.campaign.next_request.is_none_or(|due| self.now >= due);
         if (is_due || self.has_new_roll()) && !self.is_behind() {
@@ -323,8 +323,9 @@ impl Node {
         let lease = self.won_lease();
         let begins = self.succession.lease_begins.take();
         let begins = begins.unwrap_or(self.now + self.retry_interval());
+        let may_begin_early = self.local.record.has_leader_task() && self.is_unanimous();
         match lease {
-            Some(_) if self.now < begins && !self.is_unanimous() => {
+            Some(_) if self.now < begins && !may_begin_early => {
                 self.succession.lease_begins = Some(begins);
             }
             Some(lease) => {
