@@ -69,6 +69,24 @@ async fn a_new_node_waits_a_minute_for_a_failing_name_server_and_not_for_missing
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_node_that_restarts_is_ready_without_records() {
+    let (dns, home) = (Dns::start().await, tempfile::TempDir::new().unwrap());
+    let port = free_port(&["127.0.0.1"]);
+    let servers = format!("name_servers: ['{}']", dns.address);
+    let ana = || TestNode::new("ana").mesh(QUICK).mesh(&servers);
+    let start = async || ana().seed_url(SEED).port(port).home(&home).start().await;
+    let ana = start().await;
+    let bob = TestNode::new("bob").mesh(QUICK).seed(&ana).start().await;
+    wait_for_members(&[&ana, &bob]).await;
+    sleep(Duration::from_secs(1)).await;
+    bob.kill().await;
+    ana.stop().await;
+    let ana = start().await;
+    sleep(Duration::from_secs(6)).await;
+    assert_eq!(readiness(&ana).await.0, 200);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_is_not_ready_until_its_seed_name_resolves() {
     let dns = Dns::start().await;
     let ana = node_with_service_seed("ana", &dns).await;

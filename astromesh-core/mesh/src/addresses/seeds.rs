@@ -286,6 +286,8 @@ pub(crate) async fn watch(
             round / 2
         }
     };
+    // A node is not ready before its first list, and a name may never get an address. `Seeds::is_resolving` covers the first lookups.
+    node.tell(Command::Seeds(seeds.urls()));
     // Each name has its own rhythm, so that a slow one does not delay the others.
     let mut lookups = Lookups::new();
     for (index, is_resolving) in seeds.names() {
