@@ -9,7 +9,7 @@
 //! | `CACHE_ADDRESS` | where it listens, and the other instances call it, such as `10.0.0.7:9000` |
 //! | `CACHE_KEY` | the key of the mesh |
 //! | `CACHE_TIMEOUT_SECONDS` | how long a request waits for an owner; 1 by default |
-//! | `MAIA_SEEDS`, `MAIA_MESH`, `MAIA_EXPECTED_NODES`, … | the fields of `maia::Config` |
+//! | `CACHE_MAIA_SEEDS`, `CACHE_MAIA_MESH`, `CACHE_MAIA_EXPECTED_NODES`, … | the fields of `maia::Config` |
 
 mod rates;
 mod routes;
@@ -53,7 +53,7 @@ async fn main() -> ExitCode {
 
 async fn run() -> Result<(), Error> {
     let settings: Settings = Figment::from(Env::prefixed("CACHE_")).extract()?;
-    let config: Config = Figment::from(Env::prefixed("MAIA_")).extract()?;
+    let config: Config = Figment::from(Env::prefixed("CACHE_MAIA_")).extract()?;
     let listener = TcpListener::bind(settings.address).await?;
     let mut me = maia::identity(&settings.name, listener.local_addr()?)?;
     // Keys follow the id, so they return to this instance after a restart.

@@ -53,13 +53,13 @@ impl Deployment {
             ("CACHE_ADDRESS", address.to_string()),
             ("CACHE_KEY", self.key.expose()),
             ("CACHE_TIMEOUT_SECONDS", (TIMEOUT.as_secs() / 3).to_string()),
-            ("MAIA_SEEDS", seeds.join(",")),
+            ("CACHE_MAIA_SEEDS", seeds.join(",")),
         ]);
         command.envs([
-            ("MAIA_EXPECTED_NODES", "3"),
-            ("MAIA_GOSSIP_INTERVAL", "500ms"),
-            ("MAIA_FAILURE_TIMEOUT", "8s"),
-            ("MAIA_DEAD_TIMEOUT", "10s"),
+            ("CACHE_MAIA_EXPECTED_NODES", "3"),
+            ("CACHE_MAIA_GOSSIP_INTERVAL", "500ms"),
+            ("CACHE_MAIA_FAILURE_TIMEOUT", "8s"),
+            ("CACHE_MAIA_DEAD_TIMEOUT", "10s"),
         ]);
         if let Some(network) = &self.network {
             command = network.on_host(place + 1, &command);
