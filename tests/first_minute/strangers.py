@@ -71,7 +71,9 @@ def daemon_starts():
     yield Start("astromeshd --invite")
     yield Start("astromeshd --join CODE")
     # A file in the working folder hides the key of --invite.
-    yield Start("INVITE_ONCE; echo '{apiVersion: astromesh/v1, kind: RuntimeConfig}' >runtime.yaml && astromeshd")
+    hidden = "INVITE_ONCE; echo '{apiVersion: astromesh/v1, kind: RuntimeConfig}' >runtime.yaml &&"
+    yield Start(f"{hidden} astromeshd", refuses=["had a key", "ASTROMESH_PLAIN=accepted"])
+    yield Start(f"{hidden} ASTROMESH_PLAIN=accepted astromeshd")
     yield Start("INVITE_ONCE; sed -i /key_file/d .astromesh/runtime.yaml && astromeshd", refuses=DAEMON_REFUSES)
     yield Start(f"astromeshd {SEED}", refuses=DAEMON_REFUSES)
     yield Start(f"astromeshd {SEED} --check", refuses=DAEMON_REFUSES)
@@ -115,6 +117,7 @@ def example_starts():
         yield Start(line.format("127.0.0.1:9001"))
         yield Start(line.format(f"{OWNER}:9001"), refuses=LIBRARY_REFUSES)
     yield Start(f"MESH_KEY={KEY} service {OWNER}:9001")
+    yield Start(f"CACHE_KEY={KEY} CACHE_NAME=cache CACHE_ADDRESS={OWNER}:9001 sharded_cache")
     yield Start(f"ASTROMESH_KEY={KEY} agent {OWNER}:9001 {FRIEND}:8000")
     # With `Driver`, the program owns the transport, and the address is its user's choice.
     yield Start("service_smol 127.0.0.1:9001")
@@ -168,7 +171,7 @@ def what_gets_in(stranger, port):
     }
     admitted = {"join"} if status("POST", "/v1/mesh/join", record) == 200 else set()
     # Only a daemon has the other routes. Any other status comes from behind its access check, such as 503 without a worker.
-    if status("GET", "/v1/health", {}) != 404:
+    if status("GET", "/v1/health", {}) not in (404, 405):
         chat = {"model": "echo", "messages": [{"role": "user", "content": "hello"}]}
         statuses = {
             "chat": status("POST", "/v1/chat/completions", chat),
