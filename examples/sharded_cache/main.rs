@@ -1,11 +1,11 @@
-//! A service for production: a cache whose instances share the keys, and of which one runs a task.
+//! A service for production: a sharded cache, whose leader runs a task.
 //!
 //! Each key is stored at its first two owners, so it survives a crash, and reads find it while it moves. Clients call `PUT` and
 //! `GET /keys/KEY` at any instance. `/readyz` and `/metrics` are for the platform. The settings are variables:
 //!
 //! | variable | meaning |
 //! | --- | --- |
-//! | `CACHE_NAME` | a name that the instance keeps over restarts, such as that of its pod in a StatefulSet |
+//! | `CACHE_NAME` | a stable name for the instance, such as its pod name in a StatefulSet |
 //! | `CACHE_ADDRESS` | where it listens, and the other instances call it, such as `10.0.0.7:9000` |
 //! | `CACHE_KEY` | the key of the mesh |
 //! | `CACHE_TIMEOUT_SECONDS` | how long a request waits for an owner; 1 by default |

@@ -26,8 +26,8 @@ use tokio::sync::watch;
 /// How soon the node notices that somebody has deleted a file which it could not read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The folder of a running node: its path, its lock, its files and their problems. The default is that of a node without a folder, which
-/// keeps everything in memory.
+/// The folder of a running node: its path, its lock, its files and their problems. The default value has no path, and stores
+/// nothing.
 #[derive(Debug, Default)]
 pub struct NodeFolder {
     /// `None` if the environment names no folder.
@@ -153,7 +153,7 @@ impl NodeFolder {
     /// Returns the lock of the folder. If this process does not have it yet, this tries to get it, and blocks.
     ///
     /// # Errors
-    /// [`ErrorKind::WouldBlock`] if another process has the lock, such as the one that this process replaces. Other errors mean that the
+    /// [`ErrorKind::WouldBlock`] if another process has the lock, such as the predecessor of this process. Other errors mean that the
     /// folder is not writable or closed, or that there is none.
     pub fn lock(&self) -> io::Result<Arc<FolderLock>> {
         let _locking = self.locking.lock();

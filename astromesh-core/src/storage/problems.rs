@@ -158,7 +158,7 @@ impl Problems {
         self.0.lock().unreadable.values().cloned().collect()
     }
 
-    /// Returns the files that the node cannot read, and forgets those that somebody has deleted. It blocks.
+    /// Returns the unreadable files that still exist, and ends the warnings about the others. It blocks.
     pub(super) fn unreadable_files(&self) -> Vec<PathBuf> {
         let mut paths: Vec<PathBuf> = self.0.lock().unreadable.keys().cloned().collect();
         let is_deleted =

@@ -397,7 +397,7 @@ fn a_key_that_either_copy_has_revoked_is_not_used() {
 fn a_node_moves_with_its_folder_after_a_change_of_the_host_name() {
     let mut machine = Machine::new(Plan::systemd);
     machine.home.machine_name = None;
-    // Both have last run under the present host name, which is the only one that the service has had.
+    // Both nodes last ran under the present host name. The service has had no other name.
     let owner = r#"{"name": "host"}"#;
     machine.put_home("node-desk/owner.json", owner);
     machine.put_service("node-host/owner.json", owner);

@@ -87,7 +87,7 @@ impl StoredDrain {
         let earlier = self.change(None);
         let removed = self.file.flush().await;
         if removed.is_err() {
-            // The operator is told that the node stays drained, so no later attempt may remove the file.
+            // The error says that the node stays drained, so the background retry must not remove the file.
             self.change(earlier);
         }
         removed

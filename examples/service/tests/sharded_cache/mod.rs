@@ -19,7 +19,7 @@ fn key(number: usize) -> String {
     format!("cart-{number}")
 }
 
-/// The first `count` keys of the test, and the one that the leader writes.
+/// The first `count` keys of the test, and the leader's key `rates`.
 fn keys(count: usize) -> Vec<String> {
     (0..count).map(key).chain(["rates".to_owned()]).collect()
 }

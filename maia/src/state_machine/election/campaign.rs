@@ -100,7 +100,7 @@ impl Ballot {
         }
     }
 
-    /// Whether the answer to the request of `sent` counts. From before a roll call, it may be that of a process that has ended.
+    /// Whether answers to the request sent at `sent` count. An answer from before the last roll call may come from an ended process.
     pub(crate) fn counts_request(&self, sent: Instant) -> bool {
         sent >= self.counts_from
     }

@@ -350,7 +350,7 @@ impl Journal {
         let all = store.deletions.all();
         let new = self.tombstones.clone().merge(all.clone());
         if !new.is_empty() {
-            // A session that has changed may have other clients in the file than in memory. One that is removed loses all its lines anyway.
+            // The index has the clients in memory, and a changed session may have others in the file. A removed session loses all lines anyway.
             for (key, session) in [store.find(&new), store.changed_after(self.revision)].concat() {
                 if self.discard_deleted(&key, &new) {
                     self.revision = self.revision.min(session.revision - 1);
