@@ -68,6 +68,7 @@ impl NodeFolder {
         };
         let (name, environment) = (&settings.node_name, &settings.environment);
         let owner = Owner::new(name, settings.is_named_after_host, environment);
+        let owner = owner.with_role(&settings.role);
         let mut path = owner.find_folder(parent)?;
         let folder = loop {
             let folder = Self::at(path, parent, settings);
@@ -209,13 +210,15 @@ impl NodeFolder {
         }
     }
 
-    /// The same for a file at any `path` from which data can be [deleted on a full disk](StateFile::flush_deletion).
+    /// The same for a file at any `path` from which data can be [deleted on a full disk](StateFile::flush_deletion). No member can
+    /// bring its content back, so it stays in its place if only its owner is wrong, as after a start with `sudo`.
     pub fn deletable_file<T: State>(
         &self,
         path: &Path,
         data: &'static str,
     ) -> (StateFile<T>, Stored<T>) {
-        self.load(Writer::at(&absolute(path), data, &self.problems).with_spare_space())
+        let writer = Writer::at(&absolute(path), data, &self.problems);
+        self.load(writer.with_spare_space().keeping_foreign_file())
     }
 
     /// A file of the operator that the node only updates. Its errors are only logged, because it may be read-only on purpose.

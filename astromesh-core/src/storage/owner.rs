@@ -40,6 +40,9 @@ pub struct Owner {
     /// Its machine, if the name is the host name. A name that somebody has chosen identifies the node by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     machine: Option<Machine>,
+    /// The role of a container. Nothing else tells the successor of a container from another one that shares its volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    role: Option<String>,
 }
 
 /// The folder of any node.
@@ -67,6 +70,16 @@ impl Owner {
         Self {
             name: name.to_string(),
             machine: is_named_after_host.then(|| Machine::this(environment)),
+            role: None,
+        }
+    }
+
+    /// The same node. If it is a container, it takes only the folders of containers with this role.
+    pub(super) fn with_role(self, role: &Name) -> Self {
+        let is_container = self.machine == Some(Machine::Container);
+        Self {
+            role: is_container.then(|| role.to_string()),
+            ..self
         }
     }
 
@@ -97,7 +110,10 @@ impl Owner {
             return Ok(by_name);
         };
         let is_of_machine = |it: &&Candidate| {
-            it.has_owner(|owner| owner.machine.as_ref().is_some_and(|it| it.is_same(machine)))
+            it.has_owner(|owner| {
+                owner.role == self.role
+                    && owner.machine.as_ref().is_some_and(|it| it.is_same(machine))
+            })
         };
         let is_container = *machine == Machine::Container;
         let own: Vec<_> = all.iter().filter(is_of_machine).collect();

@@ -182,6 +182,8 @@ pub(super) struct Writer {
     name: String,
     data: &'static str,
     has_spare_space: bool,
+    /// Whether a file that this user may not read stays in its place. Nothing is written while it is there.
+    keeps_foreign_file: bool,
     problems: Arc<Problems>,
     /// The threads that serve requests have runtimes of their own, which end earlier.
     runtime: Handle,
@@ -196,7 +198,7 @@ struct Queue {
     last: Option<u64>,
     unwritten: Option<Change>,
     /// Why the file cannot be read, while it is still in its place.
-    damage: Option<String>,
+    damage: Option<io::Error>,
     has_task: bool,
     is_closed: bool,
 }
@@ -213,6 +215,7 @@ impl Writer {
             name: name.to_owned(),
             data,
             has_spare_space: false,
+            keeps_foreign_file: false,
             problems: Arc::clone(problems),
             runtime: Handle::current(),
             queue: Mutex::default(),
@@ -234,12 +237,20 @@ impl Writer {
         }
     }
 
+    pub(super) fn keeping_foreign_file(self) -> Self {
+        Self {
+            keeps_foreign_file: true,
+            ..self
+        }
+    }
+
     /// Reads the file, or sets it aside. It blocks.
     pub(super) fn load<T: State>(&self) -> Stored<T> {
         let was_set_aside = !self.find_set_aside().is_empty();
         let parsed = self.read().and_then(|text| {
             let Some(text) = text else { return Ok(None) };
-            Ok(Some((T::parse(&text)?, hash(text.trim_end()))))
+            let state = T::parse(&text).map_err(io::Error::other)?;
+            Ok(Some((state, hash(text.trim_end()))))
         });
         match parsed {
             Ok(Some((state, hash))) => {
@@ -258,19 +269,15 @@ impl Writer {
     }
 
     /// `None` if there is no file.
-    fn read(&self) -> Result<Option<String>, String> {
+    fn read(&self) -> io::Result<Option<String>> {
         let mut bytes = Vec::new();
         let file = self.files.read(&self.name);
         if let Err(error) = file.and_then(|mut file| file.read_to_end(&mut bytes)) {
             // In a folder that cannot be entered, no file counts as damaged.
             let exists = self.files.length(&self.name).is_ok();
-            return if exists {
-                Err(error.to_string())
-            } else {
-                Ok(None)
-            };
+            return if exists { Err(error) } else { Ok(None) };
         }
-        let text = text_file::decode(&bytes).ok_or("it is not UTF-8")?;
+        let text = text_file::decode(&bytes).ok_or_else(|| io::Error::other("it is not UTF-8"))?;
         Ok(Some(text))
     }
 
@@ -281,9 +288,15 @@ impl Writer {
 
     /// Renames the file if it is damaged.
     fn set_aside(&self) -> io::Result<()> {
-        let Some(cause) = self.queue.lock().damage.clone() else {
-            return Ok(());
+        let (kind, cause) = match &self.queue.lock().damage {
+            Some(error) => (error.kind(), error.to_string()),
+            None => return Ok(()),
         };
+        let is_foreign = kind == io::ErrorKind::PermissionDenied;
+        if is_foreign && self.keeps_foreign_file && self.files.length(&self.name).is_ok() {
+            (self.problems).add_unreadable(self.files.path(&self.name), cause);
+            return Err(io::Error::new(kind, "the node could not read it"));
+        }
         (self.problems).set_aside(&*self.files, &self.name, self.data, &cause)?;
         self.queue.lock().damage = None;
         Ok(())

@@ -290,6 +290,10 @@ async fn each_file_is_damaged_or_unreadable() {
             fs::set_permissions(&path, Permissions::from_mode(0o000)).unwrap();
         }
         fs::write(&path, &bytes).unwrap();
+        if !is_damaged && stem(file) == "usage" {
+            drop(machine.start().await);
+            assert_eq!(fs::read(&path).ok().as_ref(), Some(&bytes), "it stays");
+        }
         check_start(&machine, file, &bytes).await;
     };
     stream::iter(cases)

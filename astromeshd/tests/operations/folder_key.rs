@@ -9,8 +9,9 @@ use lab::PATIENCE;
 use maia::key::{Key, Keys};
 use maia::tokio::Tls;
 use serde_json::{Value, json};
-use std::fs;
+use std::fs::{self, File};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 use tempfile::TempDir;
 
 /// A machine. Its keys are named by letters, such as `AB` during a rotation.
@@ -188,6 +189,30 @@ async fn a_folder_of_the_last_release_is_set_aside_only_by_a_join() {
             assert_eq!(laptop.has_data(&node).await, !joins);
             node.stop().await;
         }
+    }
+}
+
+/// Neither 0.1.9 nor 0.2.0 without a key stored the keys of the former mesh.
+#[tokio::test(start_paused = true)]
+async fn after_a_leave_without_stored_keys_only_a_newer_key_invites() {
+    for is_newer in [false, true] {
+        let laptop = Laptop::new();
+        let (node, office) = laptop.start_in_office("").await;
+        laptop.leave(&node, "").await;
+        office.kill().await;
+        node.stop().await;
+        let members = laptop.home.path().join("node-laptop/members.json");
+        let mut stored: Value = serde_json::from_slice(&fs::read(&members).unwrap()).unwrap();
+        stored.as_object_mut().unwrap().remove("former_keys");
+        fs::write(&members, stored.to_string()).unwrap();
+        let key = laptop.home.path().join("mesh.key");
+        fs::write(&key, laptop.keys("A")).unwrap();
+        let older = File::options()
+            .write(true)
+            .open(if is_newer { &members } else { &key });
+        older.unwrap().set_modified(UNIX_EPOCH).unwrap();
+        let node = laptop.node().api(&format!("key_file: '{}'", key.display()));
+        assert_eq!(node.start().await.invite().is_ok(), is_newer);
     }
 }
 

@@ -123,10 +123,12 @@ impl FormerMembers {
         file.assume(&stored);
         seeds_file.assume(&stored.addresses());
         let keys = key_ids(settings.key.as_ref().map(|key| &key.keys));
-        // Releases until 0.1.9 stored no ids. A node that has had no member since it left still has that key.
+        // Releases until 0.1.9 stored no ids, and neither did 0.2.0 without a key. A node that has had no member since it left still has
+        // the key of that time, unless its key is newer.
         if stored.former_keys.is_empty()
             && stored.members.is_empty()
             && !stored.left_behind.is_empty()
+            && !has_newer_key(settings, folder)
         {
             stored.former_keys.clone_from(&keys);
         }
@@ -392,6 +394,14 @@ impl FormerMesh {
     pub fn has_key(&self, keys: Option<&Keys>) -> bool {
         key_ids(keys).iter().any(|id| self.key_ids.contains(id))
     }
+}
+
+/// Whether the file of the key was written after the file of the members.
+fn has_newer_key(settings: &Settings, folder: &NodeFolder) -> bool {
+    let changed = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+    let key_file = settings.key.as_ref().map(|key| Path::new(&key.source));
+    let key = key_file.filter(|it| it.is_absolute()).and_then(changed);
+    key > folder.path().and_then(|path| changed(&path.join(FILE)))
 }
 
 fn key_ids(keys: Option<&Keys>) -> Vec<String> {

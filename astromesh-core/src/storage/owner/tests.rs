@@ -26,6 +26,7 @@ fn named(name: &str) -> Owner {
     Owner {
         name: name.to_owned(),
         machine: None,
+        role: None,
     }
 }
 
@@ -151,6 +152,22 @@ fn of_several_own_folders_only_a_container_chooses_one() {
     assert_eq!(home.find(&container("new")), "a");
     change_at(&home.path("b").join("sessions.jsonl"), 9);
     assert_eq!(home.find(&container("new")), "b");
+}
+
+#[test]
+fn containers_with_different_roles_keep_their_folders_on_one_volume() {
+    let node = |name, role| container(name).with_role(&Name::new(role).expect("a name"));
+    let home = Home::new(&[("a", Some(node("a", "worker")))]);
+    assert_eq!(home.find(&node("new", "gateway")), "new");
+    assert_eq!(home.find(&node("a", "gateway")), "a");
+
+    let home = Home::new(&[
+        ("a", Some(node("a", "worker"))),
+        ("b", Some(node("b", "gateway"))),
+    ]);
+    assert_eq!(home.find(&node("new", "worker")), "a");
+    let _running = home.run("a");
+    assert_eq!(home.find(&node("new", "gateway")), "b");
 }
 
 /// The stopped one lacks the revocations and the deletions of the running one.
