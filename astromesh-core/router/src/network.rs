@@ -2,6 +2,7 @@
 
 pub(crate) mod ask;
 pub(crate) mod static_peers;
+pub(crate) mod watch;
 
 use crate::network::static_peers::StaticPeers;
 use crate::request::target::Job;

@@ -8,7 +8,7 @@ use astromesh_core::http::response::{Response, header_text};
 use astromesh_core::http::{Body, MeasuresRoundTrip, NodeLink, full, read_bounded};
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::{Request, StatusCode};
+use hyper::{HeaderMap, Request, StatusCode};
 use maia::view::Member;
 use maia::{NodeId, Url};
 use serde::Serialize;
@@ -90,7 +90,19 @@ impl Network {
         hops: u32,
         mut request: Request<Body>,
     ) -> Result<Response, String> {
-        let fields = request.headers_mut();
+        self.address_request(id, hops, request.headers_mut())
+            .await?;
+        let response = self.connections(url).send(url, request).await;
+        response.map_err(|error| error.to_string())
+    }
+
+    /// Verifies the recipient of a request, and names it and this node in the header `fields`.
+    pub(super) async fn address_request(
+        &self,
+        id: &NodeId,
+        hops: u32,
+        fields: &mut HeaderMap,
+    ) -> Result<(), String> {
         fields.insert(HOPS_HEADER, HeaderValue::from(hops));
         let (name, value) = self.context.node.own_header.clone();
         fields.insert(name, value);
@@ -102,7 +114,6 @@ impl Network {
             fields.insert(headers::NODE_ID, self.context.node.id_value.clone());
             fields.insert(headers::RECIPIENT, header_text(id.as_str()));
         }
-        let response = self.connections(url).send(url, request).await;
-        response.map_err(|error| error.to_string())
+        Ok(())
     }
 }
