@@ -1,5 +1,6 @@
 //! Agents, their servers, their sessions and their tools.
 
+mod acting_once;
 mod answers;
 pub(crate) mod channels;
 mod chat_history;
@@ -18,9 +19,11 @@ mod offer;
 mod outcomes;
 mod pictures;
 mod protocol;
+mod run_order;
 mod running;
 mod session_stores;
 mod sessions;
 mod shared_sessions;
 mod slow_agents;
 mod tool_servers;
+mod waiting_answers;

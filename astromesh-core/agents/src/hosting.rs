@@ -2,16 +2,16 @@
 
 mod echo;
 mod health_checks;
+mod recent_messages;
 pub(crate) mod registry;
 mod run_record;
 
 use crate::AgentRegistry;
 use crate::hosting::registry::RegisteredAgent;
-use crate::model_agent::run_log::IS_RESUMED;
 use crate::run::run_request;
 use crate::run::session_key::SessionKey;
-use crate::run::{LocalClient, Run};
-use crate::sessions::copies::HistoryQuery;
+use crate::run::{IS_RESUMED, LocalClient, Run};
+use crate::sessions::member_message::HistoryQuery;
 use crate::sessions::memory::AgentMemory;
 use arc_swap::ArcSwap;
 use astromesh_core::api::{IDEMPOTENCY_KEY, SessionStatus};
@@ -152,11 +152,13 @@ impl HostedAgents {
         result.map(|response| span.end_with(response))
     }
 
-    /// Whether this node has run the session since its start, or has turns of it.
+    /// Whether this node runs the session, has run it since its start, or has turns of it.
     pub(crate) fn has_history(&self, query: &HistoryQuery) -> bool {
         let session = &query.history_of;
         let has_turns = || self.memory.replicated.turns(session).ids().next().is_some();
-        self.ran_here.get(session).is_some() || !query.without_copies && has_turns()
+        self.ran_here.get(session).is_some()
+            || self.memory.is_in_use(session)
+            || !query.without_copies && has_turns()
     }
 
     /// An agent of this node, available or not.

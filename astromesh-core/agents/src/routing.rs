@@ -9,11 +9,11 @@ mod session_placement;
 pub(crate) mod target;
 
 use crate::Depth;
-use crate::model_agent::run_log::{IS_RESUMED, RUN_ID};
 use crate::routing::request_body::{RequestBody, session_name};
 use crate::routing::resumed_stream::{Resume, with_resumption};
 use crate::routing::target::{AgentRun, BackgroundRun, RunAttempt};
 use crate::run::reader::RunReader;
+use crate::run::{IS_RESUMED, RUN_ID};
 use crate::service::Agents;
 use crate::sessions::deleted_turns::{self, TOMBSTONES};
 use astromesh_core::api::{IDEMPOTENCY_KEY, ROUTED_TO_HEADER, ServiceKind};

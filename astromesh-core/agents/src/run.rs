@@ -22,6 +22,12 @@ use run_request::RunBody;
 use session_key::SessionKey;
 use std::sync::Arc;
 
+/// Identifies a run. The node that received the request generates it.
+pub(crate) const RUN_ID: HeaderName = HeaderName::from_static("x-astromesh-run");
+
+/// Says that the node that had the run seems gone.
+pub(crate) const IS_RESUMED: HeaderName = HeaderName::from_static("x-astromesh-resumed");
+
 /// Marks the run of a chat. It has a hash of the client and of the `user` of the request.
 pub(crate) const CHAT_USER: HeaderName = HeaderName::from_static("x-astromesh-chat-user");
 
@@ -48,6 +54,15 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// Its [`RUN_ID`], if it has one.
+    pub(crate) fn id(&self) -> Option<&str> {
+        self.headers.get(RUN_ID)?.to_str().ok()
+    }
+
+    pub(crate) fn is_resumed(&self) -> bool {
+        self.headers.contains_key(IS_RESUMED)
+    }
+
     /// Identifies the user, if this is the run of a chat.
     pub(crate) fn chat_user(&self) -> Option<&HeaderValue> {
         if self.body.request.session_id.is_some() {

@@ -15,6 +15,9 @@ pub struct Deletions {
 }
 
 impl Deletions {
+    /// The key of the [hash](Self::hash) in the metadata of a member.
+    pub const METADATA_KEY: &str = "deleted";
+
     /// Reads the tombstones without copying them. Additions wait until the result is dropped.
     pub fn read(&self) -> RwLockReadGuard<'_, Tombstones> {
         self.tombstones.read()

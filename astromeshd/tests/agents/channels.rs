@@ -438,34 +438,24 @@ async fn wait_until_counted(node: &Daemon, name: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_callback_that_is_not_allowed_or_returns_400_fails_without_retry() {
-    let place = MockServer::new(|_, _| reply(400, "text/plain", "no")).await;
-    let node = node(&callback_to(&place), "").await;
-    send(&node, "chat", r#"{"query":"hi"}"#).await;
-    wait_until_counted(&node, "callback_failed").await;
-    assert_eq!(
-        place.requests().len(),
-        1,
-        "a rejected answer is not sent again"
-    );
-
+async fn a_callback_that_is_not_allowed_is_not_called() {
+    let place = MockServer::new(|_, _| reply(200, "text/plain", "")).await;
     let by_name = format!(
         "chat: {{agent: echo, secret_env: CHAT_SECRET, callback: {{url: \"http://localhost:{}/\"}}}}",
         place.address.port()
     );
-    let node = self::node(&by_name, "").await;
+    let node = node(&by_name, "").await;
     send(&node, "chat", r#"{"query":"hi"}"#).await;
-    wait_until_counted(&node, "callback_failed").await;
-    assert_eq!(
-        place.requests().len(),
-        1,
+    wait_until_counted(&node, "callback_delayed").await;
+    assert!(
+        place.requests().is_empty(),
         "a host name with a private address is not called"
     );
 
     let by_name = by_name.replace("}}", ", allow: [127.0.0.0/8, '[::1]']}}");
     let node = self::node(&by_name, "").await;
     send(&node, "chat", r#"{"query":"hi"}"#).await;
-    eventually("the answer is delivered", || place.requests().len() == 2).await;
+    eventually("the answer is delivered", || place.requests().len() == 1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -518,6 +508,12 @@ fn service_node(kind: &str, agent: &str, place: &MockServer) -> TestNode {
 async fn event(node: &Daemon, body: &Value, fields: &[(&'static str, String)]) -> Answer {
     let path = "/v1/channels/chat";
     post_with(&node.url(), path, &body.to_string(), header_map(fields)).await
+}
+
+/// Sends an event of Slack to the channel `chat`.
+pub(super) async fn service_event(node: &Daemon, body: &Value) {
+    let answer = event(node, body, &signed_by_slack(SECRET, body)).await;
+    assert_eq!(answer.status, 200, "{}", answer.detail());
 }
 
 /// The signature as in <https://docs.slack.dev/authentication/verifying-requests-from-slack>.
@@ -617,10 +613,10 @@ async fn an_event_without_an_answer_runs_an_idempotent_agent_again() {
     // It is still running.
     send().await;
     drop(crash);
-    let what = "it runs after a failed run, and after a lost answer";
+    let what = "it runs after a failed run";
     eventually(what, async || {
         send().await;
-        runs() >= 3
+        runs() >= 2
     })
     .await;
     eventually("the answer is delivered", || place.requests().len() == 3).await;
@@ -631,7 +627,7 @@ async fn an_event_without_an_answer_runs_an_idempotent_agent_again() {
         answer.status
     });
     assert_eq!(answers.collect::<Vec<_>>(), [502, 200, 200]);
-    assert_eq!(runs(), 3, "an answered event runs no agent");
+    assert_eq!(runs(), 2, "an event with an answer runs no agent");
 }
 
 #[tokio::test(start_paused = true)]

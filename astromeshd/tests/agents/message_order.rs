@@ -2,38 +2,44 @@
 
 use super::channels::{SECRET, send};
 use super::protocol::{WITH_MODEL, server};
-use crate::support::{STEADY, TestNode, eventually};
+use crate::support::agent_nodes::http_agent;
+use crate::support::{STEADY, TestNode, eventually, settle};
 use astromeshd::Daemon;
-use lab::servers::scripted::{MockServer, reply, text_response};
-use serde_json::json;
+use lab::servers::scripted::{MockServer, reply, reply_json, text_response};
+use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-/// A node whose model never answers `hang`, so that such a run takes `timeout` seconds.
+/// A node whose model never answers `hang`, so that such a run takes `timeout` seconds. The server of the agent `bob` does not either.
 async fn start(timeout: u64, callback: &MockServer) -> (Daemon, MockServer) {
     let model = server(|request| {
-        let body = request.json();
-        let last = body["messages"].as_array()?.last()?["content"].as_str()?;
-        if last == "hang" {
-            None
-        } else {
-            text_response(last)
-        }
+        let Ok(body) = serde_json::from_str::<Value>(&request.body) else {
+            return reply(200, "text/plain", "");
+        };
+        let Some(messages) = body["messages"].as_array() else {
+            return reply_json(200, &json!({"answer": body["query"]}))
+                .filter(|_| body["query"] != "hang");
+        };
+        let last = messages.last()?["content"].as_str()?;
+        text_response(last).filter(|_| last != "hang")
     })
     .await;
     let agent = format!("{WITH_MODEL}\n  orchestration: {{timeout_seconds: {timeout}}}");
-    let channel = "agent: ana, secret_env: SECRET";
-    let callback = format!("{{url: '{}', allow: [127.0.0.1]}}", callback.url("/"));
-    let node = TestNode::new("solo")
-        .mesh(STEADY)
+    let node = with_channels("solo", callback)
         .model_server(&model)
-        .channels(&format!("direct: {{{channel}}}"))
-        .channels(&format!("chat: {{{channel}, callback: {callback}}}"))
-        .agent("ana", &agent)
+        .agent("ana", &agent);
+    let node = node.agent("bob", &http_agent(&model, "/run", ""));
+    (node.start().await, model)
+}
+
+fn with_channels(name: &str, callback: &MockServer) -> TestNode {
+    let callback = format!("{{url: '{}', allow: [127.0.0.1]}}", callback.url("/"));
+    let channel = format!("secret_env: SECRET, callback: {callback}");
+    TestNode::new(name)
+        .mesh(STEADY)
+        .channels(&format!("chat: {{agent: ana, {channel}}}"))
+        .channels(&format!("server: {{agent: bob, {channel}}}"))
         .variable("SECRET", SECRET)
-        .start()
-        .await;
-    (node, model)
 }
 
 async fn write(node: &Daemon, channel: &str, session: &str, query: &str) {
@@ -61,50 +67,50 @@ fn answers(callback: &MockServer) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_wait_for_their_own_conversation_unless_many_do() {
+async fn messages_wait_only_for_their_own_conversation() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
     let (node, _model) = start(5, &callback).await;
-    for query in "hang 1 2 3 4 5 6 7 8 9".split(' ') {
+    for query in "hang 1 2 3 4 5 6 7 8 9 10".split(' ') {
         write(&node, "chat", "a", query).await;
     }
-    eventually("one is answered", || !answers(&callback).is_empty()).await;
     write(&node, "chat", "b", "other").await;
-    eventually("all are answered", || answers(&callback).len() == 11).await;
+    eventually("all are answered", || answers(&callback).len() == 12).await;
     assert_eq!(
         answers(&callback).join(" "),
-        "9 other failed 1 2 3 4 5 6 7 8"
+        "other failed 1 2 3 4 5 6 7 8 9 10"
     );
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn a_message_runs_after_a_bounded_wait_and_at_a_stop() {
+async fn a_message_for_a_server_runs_after_a_bounded_wait_and_at_a_stop() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
     let (node, _model) = start(1_000, &callback).await;
-    write(&node, "chat", "a", "hang").await;
-    write(&node, "chat", "a", "1").await;
-    sleep(Duration::from_secs(121)).await;
-    write(&node, "chat", "a", "2").await;
-    sleep(Duration::from_secs(1)).await;
+    for query in ["hang", "1", "hang", "2"] {
+        write(&node, "server", "a", query).await;
+    }
+    sleep(Duration::from_secs(122)).await;
     assert_eq!(answers(&callback), ["1"]);
     node.stop().await;
     assert_eq!(answers(&callback)[..2], ["1", "2"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_without_a_callback_runs_at_once() {
+async fn a_message_outwaits_the_runs_of_other_gateways() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
-    let (node, _model) = start(1_000, &callback).await;
-    let second = async {
-        sleep(Duration::from_secs(1)).await;
-        let began = Instant::now();
-        write(&node, "direct", "a", "0").await;
-        assert_eq!(began.elapsed().as_secs(), 0);
-    };
-    tokio::select! {
-        () = write(&node, "direct", "a", "hang") => panic!("it does not end"),
-        () = second => {}
+    let (node, _model) = start(5, &callback).await;
+    let mut gateways = Vec::new();
+    for name in ["one", "two"] {
+        let gateway = with_channels(name, &callback).seed(&node);
+        gateways.push(gateway.services("agents: false").start().await);
     }
+    settle(&[&node, &gateways[0], &gateways[1]]).await;
+    for (node, query) in [(&node, "hang"), (&gateways[0], "hang"), (&gateways[1], "1")] {
+        write(node, "chat", "a", query).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    eventually("all are answered", || answers(&callback).len() == 3).await;
+    assert_eq!(answers(&callback), ["failed", "failed", "1"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -103,15 +103,15 @@ async fn most_turns_of_a_full_session_in_redis_keep_their_prefix() {
     .await;
 }
 
-/// Sends the attempts at three runs as a gateway does. The first attempt at `y` ends last.
+/// Sends the attempts at three runs as a gateway does. The second attempt at each gets the stored answer.
 async fn assert_one_turn_for_each_run(spec: &str) {
     let node = Node::start("", spec).await;
     for (run, is_resumed, expected) in [
         ("x", false, "a"),
         ("x", true, "a"),
-        ("y", true, "a 1 a"),
-        ("y", false, "a 1 a"),
-        ("z", false, "a 1 a 2 a"),
+        ("y", true, "a 0 a"),
+        ("y", false, "a 0 a"),
+        ("z", false, "a 0 a 1 a"),
     ] {
         let mut headers = HeaderMap::new();
         headers.insert("x-astromesh-run", run.parse().unwrap());

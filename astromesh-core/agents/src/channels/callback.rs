@@ -2,27 +2,40 @@
 
 use super::signature;
 use crate::json_request;
-use astromesh_core::api::ChannelAnswer;
 use astromesh_core::config::settings;
 use astromesh_core::http::outbound::OutboundClient;
-use astromesh_core::http::{ConnectError, HttpError, chain};
+use astromesh_core::http::{HttpError, chain};
 use hyper::body::Bytes;
 use hyper::{StatusCode, Uri};
 use maia::Url;
 use secrecy::SecretString;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
-
-/// The pauses between attempts. There is one more attempt than pauses.
-const PAUSES: [Duration; 4] = [
-    Duration::from_secs(1),
-    Duration::from_secs(2),
-    Duration::from_secs(4),
-    Duration::from_secs(8),
-];
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 /// The time that one attempt may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many answers are sent at once. After an outage, thousands may wait.
+const MAX_AT_ONCE: usize = 64;
+
+/// An attempt that has failed.
+#[derive(Debug)]
+pub(crate) struct NotDelivered {
+    pub(crate) reason: String,
+    pub(crate) failure: Failure,
+}
+
+/// What a failed attempt says about the callback.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Failure {
+    /// It takes no answer at all now.
+    Down,
+    /// It does not take this answer.
+    Rejected,
+    /// It may be either, and it may have passed the answer on.
+    Unclear,
+}
 
 /// The URL that gets the answers of a channel.
 #[derive(Debug)]
@@ -30,6 +43,7 @@ pub(crate) struct Callback {
     url: Uri,
     client: OutboundClient,
     secret: SecretString,
+    attempts: Semaphore,
 }
 
 impl Callback {
@@ -47,38 +61,35 @@ impl Callback {
             url: callback.url.clone(),
             client: OutboundClient::within(allowed),
             secret: secret.clone(),
+            attempts: Semaphore::new(MAX_AT_ONCE),
         }
     }
 
-    /// Sends an answer, up to five times within a minute. Fails if the callback does not accept it.
-    pub(crate) async fn send(&self, answer: &ChannelAnswer) -> Result<(), String> {
-        let body = serde_json::to_vec(answer);
-        let body = Bytes::from(body.expect("text keys and finite numbers always make JSON"));
-        let mut pauses = PAUSES.iter();
-        loop {
-            let (reason, may_retry) = match timeout(TIMEOUT, self.send_once(body.clone())).await {
-                Ok(Ok(status)) if status.is_success() => return Ok(()),
-                Ok(Ok(status)) => (
-                    format!("the callback answered {status}"),
-                    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS,
-                ),
-                Ok(Err(error)) => (
-                    chain(&error),
-                    !matches!(error, HttpError::NotSent(ConnectError::Forbidden { .. })),
-                ),
-                Err(_) => (
-                    format!("the callback did not answer within {TIMEOUT:?}"),
-                    true,
-                ),
-            };
-            match pauses.next().filter(|_| may_retry) {
-                Some(pause) => sleep(*pause).await,
-                None => return Err(reason),
+    /// Sends an answer once.
+    pub(crate) async fn send(&self, answer: Bytes) -> Result<(), NotDelivered> {
+        let _permit = self.attempts.acquire().await;
+        let (reason, failure) = match timeout(TIMEOUT, self.post(answer)).await {
+            Ok(Ok(status)) => {
+                let failure = match status.as_u16() {
+                    200..300 => return Ok(()),
+                    // A proxy or a tunnel says so while the program behind it is off.
+                    429 | 502 | 503 => Failure::Down,
+                    404 | 408 | 500.. => Failure::Unclear,
+                    _ => Failure::Rejected,
+                };
+                (format!("the callback answered {status}"), failure)
             }
-        }
+            Ok(Err(error @ HttpError::NotSent(_))) => (chain(&error), Failure::Down),
+            Ok(Err(error)) => (chain(&error), Failure::Unclear),
+            Err(_) => (
+                format!("the callback did not answer within {TIMEOUT:?}"),
+                Failure::Unclear,
+            ),
+        };
+        Err(NotDelivered { reason, failure })
     }
 
-    async fn send_once(&self, body: Bytes) -> Result<StatusCode, HttpError> {
+    async fn post(&self, body: Bytes) -> Result<StatusCode, HttpError> {
         let mut request = json_request(body.clone());
         *request.uri_mut() = self.url.clone();
         signature::sign(&self.secret, request.headers_mut(), &body);

@@ -1,86 +1,86 @@
-//! Runs the messages of one conversation one after the other, so that a correction does not overtake
-//! its question. The order is given up before a message would be lost or wait without end.
+//! The messages of one conversation run one after the other, so that a correction does not overtake its question, and their answers
+//! keep that order.
 
-use maia::Label;
-use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap};
+use crate::channels::message::Message;
+use crate::queues::{Queues, Ticket};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// How many messages of one conversation wait. Each holds a delivery that others may need.
-const MAX_WAITING: usize = 8;
+/// How long the next message waits for a run: the default timeout of a run.
+const MAX_RUN_TIME: Duration = Duration::from_secs(120);
+
+/// The most bytes of the messages that wait without a reserved delivery.
+const MAX_WAITING_BYTES: usize = 64 * 1_024 * 1_024;
 
 /// The queues of the conversations that have a message in progress.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct MessageOrder {
-    queues: Mutex<HashMap<ConversationKey, watch::Sender<BTreeSet<u64>>>>,
-    next_number: AtomicU64,
+    runs: Arc<Queues<Conversation>>,
+    answers: Arc<Queues<Conversation>>,
+    waiting_bytes: Arc<Semaphore>,
 }
 
+/// A session of a channel.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct ConversationKey {
-    channel: Label,
+pub(crate) struct Conversation {
+    channel: String,
     session: String,
 }
 
-/// The position of a message in its conversation. Later messages wait until it is dropped.
-#[derive(Debug)]
-pub(crate) struct Ticket {
-    order: Arc<MessageOrder>,
-    conversation: ConversationKey,
-    number: u64,
-    queue: watch::Receiver<BTreeSet<u64>>,
+/// The position of a message or an answer in its conversation.
+pub(crate) type Position = Ticket<Conversation>;
+
+impl Default for MessageOrder {
+    fn default() -> Self {
+        Self {
+            runs: Arc::default(),
+            answers: Arc::default(),
+            waiting_bytes: Arc::new(Semaphore::new(MAX_WAITING_BYTES)),
+        }
+    }
 }
 
 impl MessageOrder {
-    /// Adds a message to its conversation. `None` if too many wait already.
-    pub(crate) fn enqueue(self: &Arc<Self>, channel: &Label, session: &str) -> Option<Ticket> {
-        let conversation = ConversationKey {
-            channel: channel.clone(),
-            session: session.to_owned(),
-        };
-        let mut queues = self.queues.lock();
-        let queue = queues.entry(conversation.clone()).or_default();
-        if queue.borrow().len() > MAX_WAITING {
-            return None;
-        }
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        queue.send_if_modified(|numbers| numbers.insert(number));
-        Some(Ticket {
-            order: Arc::clone(self),
-            conversation,
-            number,
-            queue: queue.subscribe(),
-        })
+    /// Puts a message behind the others of its conversation. `None` if it has no session.
+    pub(crate) fn enqueue_run(&self, message: &Message) -> Option<Position> {
+        Some(self.runs.enqueue(Conversation::of(message)?))
+    }
+
+    /// The same for its answer.
+    pub(crate) fn enqueue_answer(&self, message: &Message) -> Option<Position> {
+        Some(self.answers.enqueue(Conversation::of(message)?))
+    }
+
+    /// Reserves the room for a message while it waits for earlier ones. `None` if there is none.
+    pub(crate) fn reserve_room(&self, message: &Message) -> Option<OwnedSemaphorePermit> {
+        let (room, bytes) = (Arc::clone(&self.waiting_bytes), message.bytes());
+        room.try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
     /// Ends the wait of all messages.
-    pub(crate) fn release_all(&self) {
-        self.queues.lock().clear();
+    pub(crate) fn release_runs(&self) {
+        self.runs.release_all();
     }
 }
 
-impl Ticket {
-    /// Waits until the earlier messages have ended, but at most for `limit`.
-    pub(crate) async fn wait(&self, limit: Duration) {
-        let mut queue = self.queue.clone();
-        let is_first = queue.wait_for(|numbers| numbers.first() == Some(&self.number));
-        drop(timeout(limit, is_first).await);
+impl Conversation {
+    fn of(message: &Message) -> Option<Self> {
+        Some(Self {
+            channel: message.channel.clone(),
+            session: message.run.session_id.clone()?,
+        })
     }
 }
 
-impl Drop for Ticket {
-    fn drop(&mut self) {
-        let mut queues = self.order.queues.lock();
-        let Some(queue) = queues.get(&self.conversation) else {
-            return;
-        };
-        queue.send_if_modified(|numbers| numbers.remove(&self.number));
-        if queue.borrow().is_empty() {
-            queues.remove(&self.conversation);
-        }
+/// Awaits the `run` of the message at this `position`, and gives that up if it takes too long.
+pub(crate) async fn run_at<T>(position: &mut Option<Position>, run: impl Future<Output = T>) -> T {
+    let mut run = pin!(run);
+    if let Ok(outcome) = timeout(MAX_RUN_TIME, &mut run).await {
+        return outcome;
     }
+    *position = None;
+    run.await
 }

@@ -2,6 +2,7 @@
 //! began with.
 
 use crate::hosting::echo;
+use crate::hosting::recent_messages::RecentMessages;
 use crate::hosting::run_record;
 use crate::http_agent::HttpAgent;
 use crate::http_agent::server::Server;
@@ -51,6 +52,7 @@ pub(crate) struct RegisteredAgent {
     runs: Arc<()>,
     /// How its runs have ended. A changed file does not show that it works again, so the log stays.
     log: Arc<ReplicaLog>,
+    recent_messages: RecentMessages,
 }
 
 /// How an agent runs, by its kind.
@@ -102,6 +104,9 @@ impl AgentRegistry {
                         runner,
                         runs: Arc::default(),
                         log: present.map_or_else(Arc::default, |it| Arc::clone(&it.log)),
+                        recent_messages: present
+                            .map(|it| it.recent_messages.clone())
+                            .unwrap_or_default(),
                     })
                 }),
             };
@@ -218,7 +223,11 @@ impl RegisteredAgent {
                 Ok(error_response(StatusCode::BAD_REQUEST, detail))
             }
             Runner::Echo => Ok(echo::run(run).await),
-            Runner::Http(agent) => agent.run(&run, body).await,
+            Runner::Http(agent) => {
+                (self.recent_messages)
+                    .send_once(&run, || agent.run(&run, body))
+                    .await
+            }
         };
         let response = run_record::record(counted, result)?;
         // The run lasts until the body is dropped.

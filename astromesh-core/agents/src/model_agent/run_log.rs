@@ -2,34 +2,31 @@
 //! get and keep as they do those of sessions. Its limits are its own, because a part of a log is worth nothing.
 //!
 //! If the node of a run dies, another one does the same run with the logged answers and results, and goes on where the log ends. This
-//! happens once: if that node dies, too, the run may be the reason.
+//! happens once: if that node dies, too, the run may be the reason. Whether it may call tools that act is decided in
+//! [`takeover`](crate::sessions::takeover).
 
 use crate::model_agent::model_answer::{MAX_CALLS, ToolCall};
 use crate::run::Run;
-use crate::run::error::RunError;
 use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
+use crate::sessions::memory::AgentMemory;
 use crate::sessions::replicated_store::ReplicatedStore;
-use crate::sessions::run_logs::key;
+use crate::sessions::run_logs::{Provers, key, provers};
+use crate::sessions::takeover::{Right, Takeovers};
 use crate::sessions::turn_list::TurnId;
 use astromesh_core::api::Usage;
 use astromesh_core::identity::client_name::ClientName;
-use hyper::header::{HeaderName, HeaderValue};
+use maia::NodeId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
-
-/// Identifies a run. The node that received the request generates it.
-pub(crate) const RUN_ID: HeaderName = HeaderName::from_static("x-astromesh-run");
-
-/// Says that the node that had the run is gone.
-pub(crate) const IS_RESUMED: HeaderName = HeaderName::from_static("x-astromesh-resumed");
 
 /// How long the copies of a log are kept if the run was cut off. The reason may be that this node stops.
 const CUT_OFF_TTL: Duration = Duration::from_secs(10);
@@ -44,14 +41,28 @@ pub(crate) struct RunLog {
     /// The last entry. `None` if there will be no more.
     last: Mutex<Option<TurnId>>,
     has_ended: AtomicBool,
-    /// Whether the tools that the run has called on another node are called again.
-    pub(crate) begins_again: bool,
+    permission: Permission,
+    /// Whether the run is resumed, and no node has its whole log.
+    pub(crate) is_lost: bool,
+}
+
+/// Whether a run may call tools that act.
+#[derive(Debug)]
+enum Permission {
+    /// No other attempt at the run can.
+    Granted,
+    /// It may until another attempt takes over.
+    Revocable(Right),
+    /// The first attempt may still act.
+    Denied,
 }
 
 /// An entry of the log.
 #[derive(Debug, Deserialize, Serialize)]
 enum LogEntry {
     Begin,
+    /// The same for a run whose tools can act. Release 0.2.0 does not resume it, because it would ask for no proof.
+    BeginAt(Provers),
     Answer(LoggedAnswer),
     /// The result of the call at this place in the last answer.
     Result(usize, ToolResult),
@@ -96,32 +107,29 @@ pub(crate) struct ToolResult {
 }
 
 impl RunLog {
-    /// Opens the log of a run, which has an `id` if another node can go on with it. Returns it with what the run has done on another node.
-    ///
-    /// Fails if the run is resumed and there is no whole log. With `may_begin_again`, it begins again instead.
+    /// Opens the log of a run, if it `needs_log`. Returns it with what an earlier attempt has done. A resumed run takes over here.
     pub(crate) async fn open(
-        logs: &Arc<ReplicatedStore>,
+        memory: &AgentMemory,
         run: &Run,
-        id: Option<&HeaderValue>,
-        may_begin_again: bool,
-    ) -> Result<(Self, VecDeque<LoggedAnswer>), RunError> {
-        let is_resumed = id.is_some() && run.headers.contains_key(IS_RESUMED);
-        let id = id.filter(|_| logs.has_copies());
-        let id = id.and_then(|id| id.to_str().ok());
+        needs_log: bool,
+    ) -> (Self, VecDeque<LoggedAnswer>) {
+        let (logs, id) = (&memory.run_logs, run.id().filter(|_| needs_log));
+        let is_resumed = id.is_some() && run.is_resumed();
+        let id = id.filter(|_| logs.copies().is_some());
         let key = id.map(|id| key(&run.session.agent, id));
-        let answers = match &key {
-            Some(key) if is_resumed => {
-                logs.update(key).await;
-                let log = logs.turns(key);
-                replay(log.turns().flatten()).filter(|_| log.is_whole())
+        let (mut answers, mut permission) = (None, Permission::Granted);
+        if let Some(key) = key.as_ref().filter(|_| is_resumed) {
+            logs.update(key).await;
+            let log = logs.turns(key);
+            let proven = match provers(&log) {
+                Some(provers) => memory.takeovers.take_over(key, &provers).await,
+                None => None,
+            };
+            if proven.is_none() {
+                permission = Permission::Denied;
             }
-            _ => None,
-        };
-        let begins_again = is_resumed && answers.is_none();
-        if begins_again && !may_begin_again {
-            return Err(RunError::bad_gateway(
-                "the node that ran it has stopped, and no other node knows all tools that it called: the outcome is unknown, so look at what they did before you ask again",
-            ).acted_if(!run.is_idempotent));
+            let log = proven.unwrap_or(log);
+            answers = replay(log.turns().flatten()).filter(|_| log.is_whole());
         }
         let log = Self {
             logs: Arc::clone(logs),
@@ -129,19 +137,45 @@ impl RunLog {
             client: run.client.clone(),
             last: Mutex::new((!is_resumed).then(TurnId::default)),
             has_ended: AtomicBool::default(),
-            begins_again,
+            permission,
+            is_lost: is_resumed && answers.is_none(),
         };
-        Ok((log, answers.unwrap_or_default()))
+        (log, answers.unwrap_or_default())
+    }
+
+    /// Lets another attempt take over the right to act. Call this before [`begin`](Self::begin), if the run has tools that can act.
+    pub(crate) fn allow_takeover(&mut self, takeovers: &Arc<Takeovers>) {
+        let key = self.key.as_ref().filter(|_| self.last.lock().is_some());
+        if let Some(right) = key.and_then(|key| takeovers.begin(key)) {
+            self.permission = Permission::Revocable(right);
+        }
     }
 
     /// Tells other nodes that the run has begun. Without this, they could not know that no tool was called.
     pub(crate) async fn begin(&self) {
-        self.add(|| LogEntry::Begin).await;
+        let entry = || match &self.permission {
+            Permission::Revocable(right) => LogEntry::BeginAt(right.provers.clone()),
+            Permission::Granted | Permission::Denied => LogEntry::Begin,
+        };
+        self.add(entry).await;
     }
 
-    /// Logs an answer of the model, before its tools are called.
-    pub(crate) async fn add_answer(&self, answer: &LoggedAnswer) {
-        self.add(|| LogEntry::Answer(answer.clone())).await;
+    /// Logs an answer of the model, before its tools are called. Fails with the reason if they `can_act`, and this attempt must not.
+    pub(crate) async fn add_answer(
+        &self,
+        answer: &LoggedAnswer,
+        can_act: bool,
+    ) -> Result<(), &'static str> {
+        let copied_to = self.add(|| LogEntry::Answer(answer.clone())).await;
+        match &self.permission {
+            Permission::Revocable(right) if can_act && !right.may_act(&copied_to).await => {
+                Err("another node has taken the run over, and may act")
+            }
+            Permission::Denied if can_act => Err(
+                "the node that began the run does not answer, and nothing proves that it has ended, so it may still act",
+            ),
+            _ => Ok(()),
+        }
     }
 
     /// Logs the result of the call at this place in the last answer.
@@ -154,12 +188,10 @@ impl RunLog {
         self.has_ended.store(true, Ordering::Relaxed);
     }
 
-    async fn add(&self, entry: impl FnOnce() -> LogEntry) {
-        let Some(key) = &self.key else {
-            return;
-        };
-        let Some(last) = *self.last.lock() else {
-            return;
+    /// Returns the nodes that have confirmed the entry.
+    async fn add(&self, entry: impl FnOnce() -> LogEntry) -> Vec<NodeId> {
+        let (Some(key), Some(last)) = (&self.key, *self.last.lock()) else {
+            return Vec::new();
         };
         let entry = vec![HistoryMessage::new(&entry())];
         let added = self.logs.push_after(key, last, &self.client, entry);
@@ -167,12 +199,16 @@ impl RunLog {
         if added.is_some() {
             return self.logs.copy_last(key).await;
         }
+        if let Permission::Revocable(right) = &self.permission {
+            right.lose_log();
+        }
         log::info!(
             "agent {}: if this node stops, no other one can go on with a run: there is no memory for its log",
             key.agent
         );
         // Otherwise, another node would take the beginning for all that the run has done.
         self.logs.remove(key, last).await;
+        Vec::new()
     }
 }
 
@@ -182,10 +218,15 @@ impl Drop for RunLog {
             let logs = Arc::clone(&self.logs);
             let last = self.last.lock().unwrap_or_default();
             let has_ended = self.has_ended.load(Ordering::Relaxed);
+            let permission = replace(&mut self.permission, Permission::Denied);
             runtime.spawn(async move {
                 if !has_ended {
+                    if let Permission::Revocable(right) = &permission {
+                        right.cut_off();
+                    }
                     sleep(CUT_OFF_TTL).await;
                 }
+                drop(permission);
                 logs.remove(&key, last).await;
             });
         }
@@ -196,13 +237,13 @@ impl Drop for RunLog {
 fn replay<'a>(
     mut entries: impl Iterator<Item = &'a HistoryMessage>,
 ) -> Option<VecDeque<LoggedAnswer>> {
-    let LogEntry::Begin = entries.next()?.parse()? else {
+    let (LogEntry::Begin | LogEntry::BeginAt(_)) = entries.next()?.parse()? else {
         return None;
     };
     let mut answers = VecDeque::<LoggedAnswer>::new();
     for entry in entries {
         match entry.parse()? {
-            LogEntry::Begin => return None,
+            LogEntry::Begin | LogEntry::BeginAt(_) => return None,
             LogEntry::Answer(answer) => {
                 if answers
                     .back()
@@ -289,7 +330,8 @@ mod tests {
             client: ClientName::default(),
             last: Mutex::new(Some(TurnId::default())),
             has_ended: AtomicBool::default(),
-            begins_again: false,
+            permission: Permission::Granted,
+            is_lost: false,
         }
     }
 

@@ -5,7 +5,7 @@
 use crate::Agents;
 use crate::routing::target::{AgentRun, RunAttempt};
 use crate::run::session_key::SessionKey;
-use crate::sessions::copies::{HistoryQuery, SESSION_PATH};
+use crate::sessions::member_message::{HistoryQuery, SESSION_PATH};
 use astromesh_core::api::AgentServer;
 use astromesh_core::identity::session_id::is_minted;
 use astromesh_core::identity::session_owner::SessionOwner;

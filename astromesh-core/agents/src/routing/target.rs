@@ -1,11 +1,10 @@
 //! What the router must know of a run: which nodes suit it, and whether it may run twice.
 
 use crate::MAX_BODY;
-use crate::model_agent::run_log::RUN_ID;
 use crate::routing::request_body::SESSION_LOOKUP;
 use crate::routing::retry_advice::{self, is_unknown};
 use crate::routing::selector::RunSelector;
-use crate::run::LocalClient;
+use crate::run::{LocalClient, RUN_ID};
 use crate::service::Agents;
 use crate::sessions::chat_user;
 use astromesh_core::api::{

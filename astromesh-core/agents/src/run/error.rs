@@ -3,7 +3,7 @@
 use astromesh_core::http::response::{Response, forbid_retry, json};
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, RETRY_AFTER};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -14,6 +14,9 @@ pub(crate) struct RunError {
     #[serde(skip)]
     pub(crate) status: StatusCode,
     pub(crate) detail: String,
+    /// Set if a program must tell this error from others with its status.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) code: Option<ErrorCode>,
     /// Whether a repetition may do harm. It is never set for an idempotent request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_have_acted: bool,
@@ -30,6 +33,14 @@ pub(crate) struct RunError {
     /// Set if the model server rejected the request.
     #[serde(skip)]
     pub(crate) rejection: Option<ModelRejection>,
+}
+
+/// Why a request was not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ErrorCode {
+    SessionBusy,
+    RepeatedMessage,
 }
 
 /// What a model server finds wrong with a request.
@@ -52,6 +63,7 @@ impl RunError {
         Self {
             status,
             detail: detail.into(),
+            code: None,
             may_have_acted: false,
             session_id: None,
             steps: Vec::new(),
@@ -75,6 +87,26 @@ impl RunError {
         let detail =
             format!("no final answer within {limit:?} (spec.orchestration.timeout_seconds)");
         Self::new(StatusCode::GATEWAY_TIMEOUT, detail)
+    }
+
+    /// The earlier runs of the session have taken too long: 409.
+    pub(crate) fn session_busy(limit: Duration) -> Self {
+        let detail = format!(
+            "not run, because the earlier runs of its session have not ended within {limit:?} (spec.orchestration.timeout_seconds): send it again, or give independent questions sessions of their own"
+        );
+        Self {
+            code: Some(ErrorCode::SessionBusy),
+            ..Self::new(StatusCode::CONFLICT, detail)
+        }
+    }
+
+    /// The server of the agent has got this message of a chat service before: 409.
+    pub(crate) fn repeated_message() -> Self {
+        let detail = "not run, because the agent's server has got this message before";
+        Self {
+            code: Some(ErrorCode::RepeatedMessage),
+            ..Self::new(StatusCode::CONFLICT, detail)
+        }
     }
 
     /// Whether the model server has rejected the request, and may get it in another form.

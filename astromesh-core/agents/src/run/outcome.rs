@@ -1,6 +1,6 @@
 //! How a run has ended. `reader` finds that out, and each entry point tells its client.
 
-use crate::run::error::RunError;
+use crate::run::error::{ErrorCode, RunError};
 use astromesh_core::api::{AGENT_SERVER_HEADER, RunAnswer};
 use astromesh_core::http::full;
 use astromesh_core::http::response::{Response, forbid_retry};
@@ -74,6 +74,12 @@ impl RunOutcome {
     /// Whether the run has failed, and a repetition may do harm.
     pub(crate) fn forbids_retry(&self) -> bool {
         matches!(&self.end, RunEnd::Failed(error) if error.may_have_acted)
+    }
+
+    /// Whether a node has not run the request, for this reason.
+    pub(crate) fn is_refused(&self, code: ErrorCode) -> bool {
+        matches!(&self.end, RunEnd::Failed(error) if error.code == Some(code))
+            && !self.headers.contains_key(AGENT_SERVER_HEADER)
     }
 
     /// Whether no node has the agent.

@@ -216,6 +216,7 @@ fn parse_error(status: StatusCode, outline: &Value, text: &[u8]) -> RunError {
         None => error_reason(text),
     };
     RunError {
+        code: serde_json::from_value(outline["code"].clone()).ok(),
         may_have_acted: outline["may_have_acted"] == true,
         session_id: outline["session_id"].as_str().map(str::to_owned),
         steps: outline["steps"].as_array().cloned().unwrap_or_default(),

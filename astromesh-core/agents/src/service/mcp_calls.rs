@@ -1,7 +1,7 @@
 //! The calls of MCP clients that are running, so that a client can cancel one.
 
+use crate::sessions::member_message::CallSearch;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
@@ -17,16 +17,6 @@ struct RunningCall {
     id: Value,
     /// Dropped when the call ends.
     cancelled: Weak<Notify>,
-}
-
-/// Looks for a call. Nodes send it to each other.
-#[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct CallSearch {
-    #[serde(rename = "mcp_client")]
-    pub(crate) client: String,
-    pub(crate) id: Value,
-    /// Whether the call ends, if there is only one.
-    pub(crate) cancels: bool,
 }
 
 impl RunningCalls {

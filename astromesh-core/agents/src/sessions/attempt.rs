@@ -11,6 +11,16 @@ pub(crate) struct Attempt {
     pub(super) run: u64,
     resumed: bool,
     failed: bool,
+    /// Why its answer is incomplete. Release 0.2.0 lacks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    incomplete: Option<Incomplete>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Incomplete {
+    Length,
+    ContentFilter,
 }
 
 impl Attempt {
@@ -19,7 +29,29 @@ impl Attempt {
             run: hash(run_id, 0),
             resumed,
             failed: false,
+            incomplete: None,
         }
+    }
+
+    pub(crate) fn has_failed(self) -> bool {
+        self.failed
+    }
+
+    /// The `finish_reason` of its answer, if that is incomplete.
+    pub(crate) fn incomplete_reason(self) -> Option<&'static str> {
+        Some(match self.incomplete? {
+            Incomplete::Length => "length",
+            Incomplete::ContentFilter => "content_filter",
+        })
+    }
+
+    /// The same attempt, whose answer is incomplete if there is a `reason`.
+    pub(super) fn with_incomplete_reason(self, reason: Option<&str>) -> Self {
+        let incomplete = reason.map(|reason| match reason {
+            "content_filter" => Incomplete::ContentFilter,
+            _ => Incomplete::Length,
+        });
+        Self { incomplete, ..self }
     }
 
     /// The same attempt, which has ended without an answer.

@@ -3,18 +3,24 @@
 use crate::MAX_BODY;
 use crate::run::session_key::SessionKey;
 use crate::sessions::replicated_store::ReplicatedStore;
+use crate::sessions::turn_list::TurnList;
 use astromesh_core::config::settings::HttpLimits;
 use maia::Label;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The most bytes of a log: more text than most models read at once.
 pub(crate) const MAX_BYTES: usize = MAX_BODY.bytes;
 
-/// How long a node waits for the log of a run before it goes on with it. Without the log, the run fails or calls all tools again.
-pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// How long they are kept if the node of the run is gone, and nobody has gone on with it.
-const LOST_TTL: Duration = Duration::from_secs(3_600);
+pub(super) const LOST_TTL: Duration = Duration::from_secs(3_600);
+
+/// The ids of the nodes that can prove that the first attempt at a run cannot act any more. They are in the first entry of its log.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Provers {
+    pub(super) worker: String,
+    pub(super) witness: Option<String>,
+}
 
 /// The logs in the memory of this node. All of them may take as much as all sessions.
 pub(crate) fn logs(limits: &HttpLimits) -> ReplicatedStore {
@@ -34,6 +40,17 @@ pub(crate) fn key(agent: &Label, id: &str) -> SessionKey {
         id: id.to_owned(),
         stored_id: format!("run {id}"),
     }
+}
+
+/// The provers that the first entry of a log names, if it is among these `entries`.
+pub(crate) fn provers(entries: &TurnList) -> Option<Provers> {
+    #[derive(Deserialize)]
+    enum FirstEntry {
+        BeginAt(Provers),
+    }
+    entries.ids().next().filter(|id| id.0 == 1)?;
+    let FirstEntry::BeginAt(provers) = entries.turns().flatten().next()?.parse()?;
+    Some(provers)
 }
 
 /// Whether a session of another node is the log of a run.

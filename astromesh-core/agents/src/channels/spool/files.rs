@@ -1,13 +1,16 @@
 //! The files of the spool: `message-NUMBER-RUN.json`, or `message-NUMBER-RUN.resumed.json` while a second process runs the message.
+//! An answer that waits is beside it, in `message-NUMBER-RUN.answer.json`. Release 0.2.0 removes that file, and runs the message again
+//! if that is safe.
 //!
-//! A file is written once, before its message is acknowledged. So a file that a crash has left incomplete is simply removed. All
-//! functions block.
+//! A file is written once, and that of a message before it is acknowledged. So a file that a crash has left incomplete is simply removed.
+//! All functions block.
 
 use crate::channels::message::Message;
+use crate::channels::spool::answer::Answer;
 use astromesh_core::storage::Problems;
 use astromesh_core::storage::disk::{Folder, OpenFile};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read};
 use std::mem;
 use std::sync::Arc;
@@ -15,6 +18,7 @@ use std::sync::Arc;
 const PREFIX: &str = "message-";
 const ENDING: &str = ".json";
 const RESUMED_ENDING: &str = ".resumed.json";
+const ANSWER_ENDING: &str = ".answer.json";
 
 /// A message in the spool.
 #[derive(Clone, Debug)]
@@ -24,6 +28,8 @@ pub(crate) struct Entry {
     pub(crate) message: Arc<Message>,
     /// Whether a second process has begun to run it.
     pub(crate) is_resumed: bool,
+    /// Set while its answer waits for the callback.
+    pub(crate) answer: Option<Answer>,
 }
 
 #[derive(Debug)]
@@ -38,10 +44,17 @@ pub(super) struct MessageFiles {
 #[derive(Debug, Default)]
 struct State {
     /// By the id of the run.
-    files: HashMap<String, MessageFile>,
+    files: HashMap<(String, Part), MessageFile>,
     /// The names of files to remove.
     obsolete: Vec<String>,
     has_unsynced_names: bool,
+}
+
+/// Which of its two files a message has. They are removed in this order, because a message without its answer runs again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Part {
+    Message,
+    Answer,
 }
 
 #[derive(Debug)]
@@ -57,13 +70,69 @@ struct Failures {
 }
 
 impl Entry {
-    fn file_name(&self) -> String {
-        let ending = if self.is_resumed {
-            RESUMED_ENDING
-        } else {
-            ENDING
+    /// The room that it takes while its answer waits.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        let answer = self.answer.as_ref();
+        answer.map_or(0, |answer| self.message.bytes() + answer.json().len())
+    }
+
+    fn file_name(&self, part: Part) -> String {
+        let ending = match part {
+            Part::Answer => ANSWER_ENDING,
+            Part::Message if self.is_resumed => RESUMED_ENDING,
+            Part::Message => ENDING,
         };
         format!("{PREFIX}{}-{}{ending}", self.number, self.message.run_id)
+    }
+
+    fn has(&self, part: Part) -> bool {
+        part == Part::Message || self.answer.is_some()
+    }
+}
+
+impl State {
+    /// Reads a file of an earlier process. `None` if it cannot be used.
+    fn read<T>(
+        &mut self,
+        folder: &dyn Folder,
+        name: &str,
+        parse: impl Fn(&[u8]) -> serde_json::Result<T>,
+        problems: &Problems,
+    ) -> Option<T> {
+        let (path, mut bytes) = (folder.path(name), Vec::new());
+        let read = folder
+            .read(name)
+            .and_then(|mut file| file.read_to_end(&mut bytes));
+        let cause = match read.map(|_| parse(&bytes)) {
+            Ok(Ok(content)) => return Some(content),
+            // What a crash leaves: the beginning of the text, or zeros in place of some pages.
+            Ok(Err(error)) if error.is_eof() || bytes.contains(&0) => {
+                log::warn!(
+                    "{} is removed, because it has no whole message",
+                    path.display()
+                );
+                self.obsolete.push(name.to_owned());
+                return None;
+            }
+            Ok(Err(error)) => error.to_string(),
+            // Its message gets another answer, which needs that name.
+            Err(error) if name.ends_with(ANSWER_ENDING) => error.to_string(),
+            // The next start may be able to answer its message.
+            Err(error) => {
+                problems.add_unreadable(path, error);
+                return None;
+            }
+        };
+        // The problems have the error.
+        drop(problems.set_aside(folder, name, "a message of a channel", &cause));
+        None
+    }
+
+    fn add_stored(&mut self, entry: &Entry, part: Part, name: String) {
+        let (key, unsynced) = ((entry.message.run_id.clone(), part), None);
+        // A copy of a message may have come while the file of the first one could not be removed.
+        let earlier = self.files.insert(key, MessageFile { name, unsynced });
+        self.obsolete.extend(earlier.map(|file| file.name));
     }
 }
 
@@ -75,41 +144,38 @@ impl MessageFiles {
             problems.add_unreadable(folder.path(""), error);
             Vec::new()
         });
-        for name in names {
-            let Some(number) = number(&name) else {
+        let names = names
+            .into_iter()
+            .filter_map(|name| Some((number(&name)?, name)));
+        let (mut answers, messages): (BTreeSet<_>, BTreeSet<_>) =
+            names.partition(|(_, name)| name.ends_with(ANSWER_ENDING));
+        for (number, name) in messages {
+            let Some(message) = state.read(
+                &**folder,
+                &name,
+                |json| serde_json::from_slice(json),
+                problems,
+            ) else {
                 continue;
             };
-            let path = folder.path(&name);
-            match read(&**folder, &name) {
-                Ok(Content::Whole(message)) => {
-                    let is_resumed = name.ends_with(RESUMED_ENDING);
-                    let file = MessageFile {
-                        name,
-                        unsynced: None,
-                    };
-                    state.files.insert(message.run_id.clone(), file);
-                    entries.push(Entry {
-                        number,
-                        message,
-                        is_resumed,
-                    });
-                }
-                Ok(Content::Incomplete) => {
-                    log::warn!(
-                        "{} is removed, because it has no whole message",
-                        path.display()
-                    );
-                    state.obsolete.push(name);
-                }
-                Ok(Content::Damaged(cause)) => {
-                    // The problems have the error.
-                    drop(problems.set_aside(&**folder, &name, "a message of a channel", &cause));
-                }
-                // The next start may be able to answer its message.
-                Err(error) => problems.add_unreadable(path, error),
+            let mut entry = Entry {
+                number,
+                message,
+                is_resumed: name.ends_with(RESUMED_ENDING),
+                answer: None,
+            };
+            state.add_stored(&entry, Part::Message, name);
+            if let Some((_, name)) = answers.take(&(number, entry.file_name(Part::Answer)))
+                && let Some(answer) = state.read(&**folder, &name, Answer::parse, problems)
+            {
+                entry.answer = Some(answer);
+                state.add_stored(&entry, Part::Answer, name);
             }
+            entries.push(entry);
         }
-        entries.sort_by_key(|entry| entry.number);
+        state
+            .obsolete
+            .extend(answers.into_iter().map(|(_, name)| name));
         let files = Self {
             folder: Arc::clone(folder),
             state: Mutex::new(state),
@@ -126,15 +192,22 @@ impl MessageFiles {
         let state = &mut *self.state.lock();
         // With a list from before the lock, this could write a message again that was deleted meanwhile.
         let entries = entries();
-        let removed = state
-            .files
-            .extract_if(|run_id, _| !entries.contains_key(run_id));
-        state.obsolete.extend(removed.map(|(_, file)| file.name));
+        let is_needed = |(run_id, part): &(String, Part)| {
+            entries.get(run_id).is_some_and(|entry| entry.has(*part))
+        };
+        let mut removed = Vec::from_iter(state.files.extract_if(|key, _| !is_needed(key)));
+        removed.sort_by_key(|((_, part), _)| *part);
+        state
+            .obsolete
+            .extend(removed.into_iter().map(|(_, file)| file.name));
         // First, because it makes room.
         let removed = self.remove_obsolete(state);
         let mut failure = removed.as_ref().err().map(ToString::to_string);
         for entry in entries.values() {
-            if let Err(error) = self.write_entry(state, entry) {
+            let mut parts = [Part::Message, Part::Answer]
+                .into_iter()
+                .filter(|it| entry.has(*it));
+            if let Err(error) = parts.try_for_each(|part| self.write_part(state, entry, part)) {
                 failure = Some(error.to_string());
             }
         }
@@ -155,25 +228,26 @@ impl MessageFiles {
         result
     }
 
-    fn write_entry(&self, state: &mut State, entry: &Entry) -> io::Result<()> {
-        let (name, run_id) = (entry.file_name(), &entry.message.run_id);
-        if let Some(file) = state.files.get_mut(run_id) {
-            if entry.is_resumed != file.name.ends_with(RESUMED_ENDING) {
+    fn write_part(&self, state: &mut State, entry: &Entry, part: Part) -> io::Result<()> {
+        let (name, key) = (entry.file_name(part), (entry.message.run_id.clone(), part));
+        if let Some(file) = state.files.get_mut(&key) {
+            if file.name != name {
                 self.folder.rename(&file.name, &name)?;
                 (file.name, state.has_unsynced_names) = (name, true);
             }
             return Ok(());
         }
-        let text = serde_json::to_vec(&*entry.message)?;
+        let text = match (part, &entry.answer) {
+            (Part::Answer, Some(answer)) => answer.json(),
+            _ => serde_json::to_vec(&*entry.message)?.into(),
+        };
         let file = self.folder.create(&name)?;
         if let Err(error) = file.write_at(0, &text) {
             state.obsolete.push(name);
             return Err(error);
         }
         let unsynced = Some(file);
-        state
-            .files
-            .insert(run_id.clone(), MessageFile { name, unsynced });
+        state.files.insert(key, MessageFile { name, unsynced });
         state.has_unsynced_names = true;
         Ok(())
     }
@@ -182,8 +256,7 @@ impl MessageFiles {
     pub(super) fn sync(&self) {
         let mut state = self.state.lock();
         let files = state.files.iter();
-        let files =
-            files.filter_map(|(run_id, file)| Some((run_id.clone(), file.unsynced.clone()?)));
+        let files = files.filter_map(|(key, file)| Some((key.clone(), file.unsynced.clone()?)));
         let (files, has_names) = (
             Vec::from_iter(files),
             mem::take(&mut state.has_unsynced_names),
@@ -196,10 +269,10 @@ impl MessageFiles {
         let mut state = self.state.lock();
         match &synced {
             Ok(()) => {
-                for (run_id, _) in files {
+                for (key, _) in files {
                     state
                         .files
-                        .entry(run_id)
+                        .entry(key)
                         .and_modify(|file| file.unsynced = None);
                 }
             }
@@ -219,22 +292,4 @@ impl MessageFiles {
 fn number(name: &str) -> Option<u64> {
     let (number, _) = name.strip_circumfix(PREFIX, ENDING)?.split_once('-')?;
     number.parse().ok()
-}
-
-/// What the file of a message has.
-enum Content {
-    Whole(Arc<Message>),
-    /// What a crash leaves: the beginning of the text, or zeros in place of some pages.
-    Incomplete,
-    Damaged(String),
-}
-
-fn read(folder: &dyn Folder, name: &str) -> io::Result<Content> {
-    let mut bytes = Vec::new();
-    folder.read(name)?.read_to_end(&mut bytes)?;
-    Ok(match serde_json::from_slice(&bytes) {
-        Ok(message) => Content::Whole(message),
-        Err(error) if error.is_eof() || bytes.contains(&0) => Content::Incomplete,
-        Err(error) => Content::Damaged(error.to_string()),
-    })
 }

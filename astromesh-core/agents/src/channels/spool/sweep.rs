@@ -14,7 +14,9 @@ enum Step {
     /// Messages arrive together. The number of a message is its place among all.
     Accept(usize),
     Resume(usize),
-    Answer(usize),
+    /// Its answer waits for the callback.
+    Keep(usize),
+    Deliver(usize),
     Delete(usize),
     /// The disk has room again.
     Room,
@@ -22,14 +24,16 @@ enum Step {
 
 use Step::*;
 
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 11] = [
     Accept(1),
     Accept(2),
     Resume(0),
-    Answer(1),
+    Keep(0),
+    Deliver(1),
     Accept(1),
+    Keep(2),
     Delete(2),
-    Answer(0),
+    Deliver(0),
     Room,
     Accept(1),
 ];
@@ -41,6 +45,7 @@ struct KnownMessage {
     /// When it was acknowledged, or the warning about the disk ended.
     stored: Option<usize>,
     resumed: Option<usize>,
+    kept: Option<usize>,
     /// When its answer was delivered, or its deletion began.
     released: Option<usize>,
     /// When the node had stored that.
@@ -74,6 +79,7 @@ fn message(number: usize) -> KnownMessage {
         message: Arc::new(message),
         stored: None,
         resumed: None,
+        kept: None,
         released: None,
         removed: None,
     }
@@ -107,7 +113,11 @@ async fn run(fault: Fault) -> (SimulatedFolder, Vec<KnownMessage>) {
                 }
             }
             Resume(number) => spool.set_resumed(&known[number].message, true),
-            Answer(number) => {
+            Keep(number) => {
+                let answer = Answer::parse(format!(r#"["<{number}>"]"#).as_bytes());
+                spool.set_answer(&known[number].message, &answer.expect("it is JSON"));
+            }
+            Deliver(number) => {
                 known[number].released = Some(folder.time());
                 spool.remove(&known[number].message);
             }
@@ -145,8 +155,10 @@ async fn run(fault: Fault) -> (SimulatedFolder, Vec<KnownMessage>) {
                 it.removed.get_or_insert(folder.time());
             }
         }
-        if let Resume(number) = step {
-            known[number].resumed = Some(folder.time());
+        match step {
+            Resume(number) => known[number].resumed = Some(folder.time()),
+            Keep(number) => known[number].kept = Some(folder.time()),
+            _ => {}
         }
     }
     (folder, known)
@@ -173,6 +185,10 @@ async fn check(files: Files, known: &[KnownMessage], time: usize, case: &str) {
             assert!(
                 found.is_resumed || !has_passed(it.resumed),
                 "{case}: message {id} runs a third time"
+            );
+            assert!(
+                found.answer.is_some() || !has_passed(it.kept),
+                "{case}: answer {id} is lost"
             );
         }
     }

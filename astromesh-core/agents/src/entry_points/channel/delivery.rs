@@ -1,24 +1,25 @@
-//! Runs a message after it was acknowledged, and sends the answer to the callback of its channel.
+//! Runs a message after it was acknowledged.
 
 use crate::Agents;
 use crate::channels::OpenChannel;
-use crate::channels::message::{Message, run_headers};
-use crate::channels::message_order::Ticket;
+use crate::channels::message::{Message, run_headers, run_of_service};
+use crate::channels::message_order::{Position, run_at};
+use crate::channels::spool::Answer;
+use crate::entry_points::channel::answers::Delivery;
 use crate::run::LocalClient;
-use crate::run::error::RunError;
+use crate::run::error::{ErrorCode, RunError};
 use crate::run::outcome::RunOutcome;
 use crate::run::reader::RunReader;
-use astromesh_core::api::{ChannelAnswer, RunRequest};
+use astromesh_core::api::RunRequest;
 use astromesh_core::http::Body;
 use astromesh_core::http::response::{Response, unavailable};
-use astromesh_core::{clock, json_tree, random};
+use astromesh_core::{clock, random};
 use astromesh_mesh::Phase;
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
 use serde_json::Value;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -27,25 +28,18 @@ use tokio::time::timeout;
 /// The `Retry-After` if too many answers are on their way to callbacks.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// How long a message waits for earlier ones of its conversation: the default timeout of a run.
-pub(super) const ORDER_WAIT: Duration = Duration::from_secs(120);
-
-/// How long the next message waits for the delivery of an answer, so that these keep their order.
-const DELIVERY_WAIT: Duration = Duration::from_secs(2);
+/// An older message is not run. By then the logs of runs have expired, and a tool may have forgotten its idempotency key.
+pub(super) const MAX_AGE: Duration = Duration::from_secs(3_600);
 
 impl Agents {
     /// Puts a message behind the earlier ones of its session. `None` if it runs at once.
-    fn enqueue(&self, channel: &OpenChannel, session: Option<&str>) -> Option<Ticket> {
-        // A waiting message holds a delivery, and new messages are rejected if none is free.
-        if self.channels.is_busy() {
-            return None;
-        }
-        let ticket = self.channels.order.enqueue(&channel.name, session?);
+    fn enqueue(&self, message: &Message) -> Option<Position> {
+        let position = self.channels.order.enqueue_run(message);
         // In this order, a stop either is seen here or finds the message in its queue.
         if self.context.lifecycle.phase() != Phase::Running {
             return None;
         }
-        ticket
+        position
     }
 
     /// Reserves the delivery of an answer to a callback, which may last as long as the result.
@@ -71,34 +65,79 @@ impl Agents {
         reply_to: Option<Value>,
         reserved: OwnedSemaphorePermit,
     ) {
+        let run_id = match channel.settings.service {
+            Some(_) => run_of_service(&channel.name, &channel.settings.secret, &id),
+            None => random::uuid().to_string(),
+        };
         let message = Arc::new(Message {
             channel: channel.name.to_string(),
             agent: channel.settings.agent.to_string(),
             id,
             reply_to,
-            run_id: random::uuid().to_string(),
+            run_id,
             headers: run_headers(&head.headers),
             accepted_at: clock::unix_time().as_secs(),
             data: channel.data_ids(&run),
             last_tombstone: self.context.deletions.read().last_number(),
             run,
         });
-        self.channels.spool.add(&message);
-        let ticket = self.enqueue(channel, message.run.session_id.as_deref());
+        if !self.channels.spool.add(&message) {
+            return;
+        }
+        let mut position = self.enqueue(&message);
         let (agents, channel) = (Arc::clone(self), Arc::clone(channel));
         tokio::spawn(async move {
-            if let Some(ticket) = &ticket {
-                ticket.wait(ORDER_WAIT).await;
-            }
-            let mut request = channel.request(head, &message.run);
+            let reserved = agents
+                .wait_for_turn(&message, position.as_ref(), Some(reserved))
+                .await;
+            let outcome = run_at(&mut position, agents.run_new(&channel, &message, head)).await;
+            agents
+                .send_outcome(channel, message, outcome, position, reserved)
+                .await;
+        });
+    }
+
+    /// Waits for the earlier messages of a conversation, and returns a reserved delivery. If there is room, the message leaves the one
+    /// that it has `reserved` to other conversations meanwhile.
+    pub(super) async fn wait_for_turn(
+        &self,
+        message: &Message,
+        position: Option<&Position>,
+        mut reserved: Option<OwnedSemaphorePermit>,
+    ) -> Option<OwnedSemaphorePermit> {
+        let mut room = None;
+        if let Some(position) = position.filter(|it| it.must_wait()) {
+            room = self.channels.order.reserve_room(message);
+            reserved.take_if(|_| room.is_some());
+            position.wait().await;
+        }
+        if reserved.is_none() {
+            reserved = Arc::clone(&self.channels.permits)
+                .acquire_owned()
+                .await
+                .ok();
+        }
+        drop(room);
+        reserved
+    }
+
+    /// Runs the agent for a message that this process has accepted. Its sender does not send it again, so it outwaits a busy session.
+    async fn run_new(
+        self: &Arc<Self>,
+        channel: &OpenChannel,
+        message: &Message,
+        head: Parts,
+    ) -> RunOutcome {
+        loop {
+            let mut request = channel.request(head.clone(), &message.run);
             // No other node knows of the message, so a run on this node need not wait for copies of its log at each tool call.
             request.extensions_mut().insert(LocalClient);
-            let outcome = agents.run_spooled(&channel, &message, false, request).await;
-            agents
-                .send_answer(&channel, &message, outcome, ticket)
-                .await;
-            drop(reserved);
-        });
+            let outcome = self.run_spooled(channel, message, false, request).await;
+            let is_busy = outcome.is_refused(ErrorCode::SessionBusy) && !outcome.forbids_retry();
+            if !is_busy || message.age() > MAX_AGE {
+                return outcome;
+            }
+        }
     }
 
     /// Runs the agent for a message of the spool, unless that was deleted.
@@ -127,60 +166,36 @@ impl Agents {
         }
     }
 
-    /// Sends the outcome of a message to the callback, and removes the message from the spool.
-    pub(super) async fn send_answer(
+    /// Lets the next message of the conversation run, and sends the outcome of this one to the callback.
+    pub(super) async fn send_outcome(
         &self,
-        channel: &OpenChannel,
-        message: &Message,
+        channel: Arc<OpenChannel>,
+        message: Arc<Message>,
         outcome: RunOutcome,
-        ticket: Option<Ticket>,
+        position: Option<Position>,
+        reserved: Option<OwnedSemaphorePermit>,
     ) {
-        let body = json_tree::parse_lossy(&outcome.body)
-            .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&outcome.body)));
-        let answer = ChannelAnswer {
-            channel: message.channel.clone(),
-            message_id: message.id.clone(),
-            reply_to: message.reply_to.clone(),
-            status: outcome.status.as_u16(),
-            body,
-        };
-        let sent = match &channel.callback {
-            Some(callback) => deliver(callback.send(&answer), ticket).await,
-            None => {
-                drop(ticket);
-                Ok(())
-            }
-        };
-        let (name, id) = (&channel.name, &message.id);
-        if let Err(reason) = &sent {
-            log::warn!("channel {name}: the answer to {id} is lost: {reason}");
+        // The gateway that got the message first sends its answer.
+        if outcome.is_refused(ErrorCode::RepeatedMessage) {
+            self.channels.spool.remove(&message);
+            return self.channels.spool.commit().await;
         }
-        self.context.outcomes.count(match sent {
-            Ok(()) => "callback_delivered",
-            Err(_) => "callback_failed",
-        });
-        let lacks_answer = !outcome.status.is_success() || sent.is_err();
-        if lacks_answer && !outcome.forbids_retry() {
-            self.channels.forget(name, id);
-        }
-        self.channels.spool.remove(message);
-        self.channels.spool.commit().await;
+        let delivery = Delivery {
+            answer: Answer::new(&message, &outcome),
+            position: self.channels.order.enqueue_answer(&message),
+            is_success: outcome.status.is_success(),
+            forbids_retry: outcome.forbids_retry(),
+            channel,
+            message,
+        };
+        drop((outcome, position));
+        self.send_answer(delivery, reserved).await;
     }
 }
 
 /// The outcome of a message for which this node has an error instead of a run.
 pub(super) async fn failure(message: &Message, error: Response) -> RunOutcome {
     RunReader::new(&message.agent, false).read(error).await
-}
-
-/// Waits for a delivery. A callback that is down does not hold up the next message.
-async fn deliver<T>(delivery: impl Future<Output = T>, ticket: Option<Ticket>) -> T {
-    let mut delivery = pin!(delivery);
-    if let Ok(result) = timeout(DELIVERY_WAIT, &mut delivery).await {
-        return result;
-    }
-    drop(ticket);
-    delivery.await
 }
 
 /// Breaks off a response that is silent for too long. No client is there to give up, and the run

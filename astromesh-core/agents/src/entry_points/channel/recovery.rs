@@ -1,23 +1,23 @@
 //! Answers the messages that an earlier process has acknowledged.
 //!
-//! Nothing says how far their runs have come, so each is treated like a background run whose node is gone: it is resumed or repeated if
+//! An answer that has waited goes to the callback. Nothing says how far the other runs have come, so each is treated like a background run whose node is gone: it is resumed or repeated if
 //! that is safe, and otherwise the callback gets an error.
 
 use crate::Agents;
 use crate::channels::message::Message;
+use crate::channels::message_order::run_at;
 use crate::channels::{LeftMessage, OpenChannel};
-use crate::entry_points::channel::delivery::{ORDER_WAIT, failure};
+use crate::entry_points::channel::answers::Delivery;
+use crate::entry_points::channel::delivery::{MAX_AGE, failure};
 use crate::run::error::RunError;
 use crate::run::outcome::RunOutcome;
-use astromesh_core::clock;
+use astromesh_core::deletion::deletions::Deletions;
+use astromesh_mesh::is_alive;
 use hyper::{Method, Request, StatusCode};
 use maia::store::blocking;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// An older message is not run. By then the logs of runs have expired, and a tool may have forgotten its idempotency key.
-const MAX_AGE: Duration = Duration::from_secs(3_600);
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long a message waits for a node that can run its agent. The other nodes and the model servers may be starting too.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,10 +25,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often it looks for one, and how often the spool tries a disk again that has failed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a message waits for members after the start, and then for their deletions. They announce one up to a second after it.
+const DELETIONS_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl Agents {
     /// Answers the messages of earlier processes, and keeps the files of the spool up to date. Runs until it is dropped.
     pub async fn keep_messages(self: Arc<Self>) {
-        let spool = &self.channels.spool;
+        let (spool, start) = (&self.channels.spool, Instant::now());
         loop {
             // The process before this one has ended.
             if !spool.is_open() && self.session_file.is_open() {
@@ -40,34 +43,72 @@ impl Agents {
                 drop(opened.await);
             }
             for message in self.channels.take_left_messages() {
-                tokio::spawn(Arc::clone(&self).answer_left_message(message));
+                tokio::spawn(Arc::clone(&self).answer_left_message(message, start));
             }
             spool.catch_up().await;
             self.context.node.ticker.tick(INTERVAL).await;
         }
     }
 
-    async fn answer_left_message(self: Arc<Self>, left: LeftMessage) {
+    async fn answer_left_message(self: Arc<Self>, left: LeftMessage, start: Instant) {
         let LeftMessage {
             entry,
             channel,
-            ticket,
+            mut position,
         } = left;
-        let _reserved = Arc::clone(&self.channels.permits).acquire_owned().await;
-        if let Some(ticket) = &ticket {
-            ticket.wait(ORDER_WAIT).await;
+        let message = entry.message;
+        if let Some(answer) = entry.answer {
+            self.wait_for_deletions(start).await;
+            if self.channels.spool.contains(&message) {
+                // Its run may have acted.
+                let delivery = Delivery {
+                    channel,
+                    message,
+                    answer,
+                    position,
+                    is_success: true,
+                    forbids_retry: true,
+                };
+                self.send_answer(delivery, None).await;
+            }
+            return;
         }
-        let message = &entry.message;
-        let age = clock::unix_time().saturating_sub(Duration::from_secs(message.accepted_at));
+        let reserved = self.wait_for_turn(&message, position.as_ref(), None).await;
         // If a second process has died during the run, the message may be the reason.
-        let may_run =
-            !entry.is_resumed && age < MAX_AGE && message.agent == channel.settings.agent.as_str();
+        let may_run = !entry.is_resumed
+            && message.age() < MAX_AGE
+            && message.agent == channel.settings.agent.as_str();
         let outcome = match may_run {
-            true => self.resume_message(&channel, message).await,
-            false => Some(unknown_outcome(message).await),
+            true => {
+                run_at(
+                    &mut position,
+                    self.resume_message(&channel, &message, start),
+                )
+                .await
+            }
+            false => Some(unknown_outcome(&message).await),
         };
         if let Some(outcome) = outcome {
-            self.send_answer(&channel, message, outcome, ticket).await;
+            self.send_outcome(channel, message, outcome, position, reserved)
+                .await;
+        }
+    }
+
+    /// Waits until no member announces deletions that this node lacks. The member with the agent may come long after the `start`.
+    async fn wait_for_deletions(&self, start: Instant) {
+        let Some(mesh) = &self.context.mesh else {
+            return;
+        };
+        sleep_until(start + DELETIONS_TIMEOUT).await;
+        let has_all = || {
+            let (view, own) = (mesh.view(), self.context.deletions.hash());
+            let members = view.members.iter().filter(|member| is_alive(member));
+            let mut hashes = members.filter_map(|it| it.metadata().get(Deletions::METADATA_KEY));
+            hashes.all(|hash| hash == own.current() || own.is_recent(hash))
+        };
+        let deadline = Instant::now() + DELETIONS_TIMEOUT;
+        while !has_all() && Instant::now() < deadline {
+            sleep(INTERVAL / 10).await;
         }
     }
 
@@ -76,6 +117,7 @@ impl Agents {
         self: &Arc<Self>,
         channel: &OpenChannel,
         message: &Message,
+        start: Instant,
     ) -> Option<RunOutcome> {
         let (spool, deadline) = (&self.channels.spool, Instant::now() + START_TIMEOUT);
         while Instant::now() < deadline {
@@ -84,6 +126,7 @@ impl Agents {
             }
             // Nothing says whether an unknown agent may be run twice.
             if self.is_known(&channel.settings.agent) || !spool.contains(message) {
+                self.wait_for_deletions(start).await;
                 spool.set_resumed(message, true);
                 spool.commit().await;
                 let (mut head, ()) = Request::new(()).into_parts();

@@ -1,7 +1,7 @@
 //! Cancels the call of an MCP client, wherever it runs.
 
-use crate::service::mcp_calls::CallSearch;
-use crate::{Agents, SESSION_PATH};
+use crate::Agents;
+use crate::sessions::member_message::{CallSearch, SESSION_PATH};
 use astromesh_router::{AskedNodes, json_post};
 use serde_json::Value;
 use std::sync::Arc;

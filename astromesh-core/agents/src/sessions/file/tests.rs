@@ -3,7 +3,7 @@ use super::*;
 use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
 use crate::sessions::attempt::Attempt;
-use crate::sessions::copies::SessionUpdate;
+use crate::sessions::member_message::SessionUpdate;
 use crate::sessions::turn_list::TurnList;
 use astromesh_core::config::settings::{Environment, Flags, HttpLimits, Settings};
 use astromesh_core::deletion::tombstones::{DataId, Tombstones};

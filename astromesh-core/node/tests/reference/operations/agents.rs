@@ -61,6 +61,7 @@ fn of_channel(operation: Operation) -> Operation {
 fn running(operation: Operation) -> Operation {
     operation
         .errors_as(ErrorFormat::Run)
+        .error("409", "Nothing was run, because the earlier runs of the session have not ended within the timeout of the agent.")
         .error("429", "All nodes that host the agent are full, or the model server has reached its rate limit.")
         .error("502", "The agent failed. Or its node failed after it had received the request, so the outcome is unknown. A run that may have acted also gets this status in place of 429 and 503.")
         .error("503", "No node that hosts the agent can be reached, or this node accepts no requests now.")

@@ -1,0 +1,216 @@
+//! Each run of a session sees the runs before it.
+
+use super::channels::{SECRET, service_event};
+use super::protocol::{WITH_MODEL, server};
+use crate::support::agent_nodes::{http_agent, wait_for_replicas};
+use crate::support::{
+    STEADY, TestNode, eventually, header_map, post_with, run_in_session, run_with_headers, settle,
+};
+use astromesh_agents::SESSION_PATH;
+use astromesh_core::api::{HOPS_HEADER, RunAnswer};
+use astromesh_core::http::{Answer, Body};
+use astromeshd::Daemon;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use http_body_util::{BodyStream, StreamBody};
+use hyper::HeaderMap;
+use lab::Link;
+use lab::servers::scripted::{MockServer, call_response, reply_json, text_response};
+use maia::wire::NODE_ID_HEADER;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const STEP: Duration = Duration::from_secs(2);
+
+/// A tool, a callback, and a model that orders unless its prompt shows an order. It answers with all questions. Each response takes
+/// a [`STEP`].
+async fn shop() -> MockServer {
+    server(|request| {
+        let body: Value = serde_json::from_str(&request.body).unwrap_or_default();
+        let response = match body["messages"].as_array() {
+            None => reply_json(200, &json!({"answer": "ordered"})),
+            Some(all) if !all.iter().any(|it| it["role"] == "tool") => {
+                call_response(&[("order", json!({}))])
+            }
+            Some(all) => {
+                let questions = all.iter().filter(|it| it["role"] == "user");
+                let lines = questions.filter_map(|it| it["content"].as_str()?.lines().next());
+                text_response(&Vec::from_iter(lines).join(" "))
+            }
+        };
+        Some(response?.map(|body| {
+            let later = stream::once(async {
+                sleep(STEP).await;
+                BodyStream::new(body)
+            });
+            Body::new(StreamBody::new(later.flatten()))
+        }))
+    })
+    .await
+}
+
+fn received(shop: &MockServer, path: &str) -> Vec<Value> {
+    let requests = shop.requests().into_iter();
+    Vec::from_iter(
+        requests
+            .filter(|it| it.path == path && it.method == "POST")
+            .map(|it| it.json()),
+    )
+}
+
+fn worker(name: &str, shop: &MockServer, more: &str) -> TestNode {
+    let tool = format!(
+        "{{name: order, description: orders, url: '{}'}}",
+        shop.url("/order")
+    );
+    let provider = format!(
+        "{{name: p, base_url: '{}', models: [m], parallel: 16}}",
+        shop.url("/v1")
+    );
+    let node = TestNode::new(name).provider(&provider);
+    node.agent("ana", &format!("{WITH_MODEL}\n  tools: [{tool}]\n  {more}"))
+}
+
+fn answer_of(answer: &Answer) -> RunAnswer {
+    assert_eq!(answer.status, 200, "{}", answer.detail());
+    answer.json().unwrap()
+}
+
+/// Has `worker` run the request, as if `gateway` had chosen it.
+async fn run_at(worker: &Daemon, gateway: &Daemon, query: &str) -> RunAnswer {
+    answer_of(&run_with_headers(worker, "ana", "s", query, from(gateway)).await)
+}
+
+fn from(member: &Daemon) -> HeaderMap {
+    header_map(&[
+        (HOPS_HEADER.as_str(), "1"),
+        (NODE_ID_HEADER, member.id().as_str()),
+    ])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_waits_for_the_running_one_of_its_session_on_any_worker() {
+    for (other, delay) in [(0, 0), (0, 3), (1, 0), (1, 3)] {
+        let shop = shop().await;
+        let first = worker("first", &shop, "").mesh(STEADY).start().await;
+        let second = worker("second", &shop, "").mesh(STEADY).seed(&first);
+        let nodes = [&first, &second.start().await];
+        settle(&nodes).await;
+        let later = async {
+            sleep(Duration::from_secs(delay)).await;
+            run_at(nodes[other], nodes[1 - other], "b").await
+        };
+        let (one, two) = tokio::join!(run_at(nodes[0], nodes[1], "a"), later);
+        let lengths = one.answer.len() + two.answer.len();
+        assert_eq!(
+            lengths,
+            "a".len() + "a b".len(),
+            "{other} {delay}: {one:?} {two:?}"
+        );
+        assert_eq!(received(&shop, "/order").len(), 1, "{other} {delay}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_sessions_run_at_once_and_a_wait_ends_with_the_timeout() {
+    let shop = shop().await;
+    let node = worker("desk", &shop, "orchestration: {timeout_seconds: 7}");
+    let (node, began) = (node.start().await, Instant::now());
+    let runs = ["a", "b", "s", "s", "s"].map(|session| run_in_session(&node, "ana", session, "1"));
+    let mut statuses = Vec::from_iter(join_all(runs).await.iter().map(|it| it.status.as_u16()));
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 200, 200, 200, 409]);
+    assert!(began.elapsed() < 5 * STEP, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_run_is_in_the_history_if_its_tool_may_have_acted() {
+    for (steps, expected) in [(0, "again"), (1, "buy again"), (2, "buy again")] {
+        let shop = shop().await;
+        let node = worker("desk", &shop, "").start().await;
+        let run = run_in_session(&node, "ana", "s", "buy");
+        timeout(STEP * steps + STEP / 2, run).await.unwrap_err();
+        let again = run_in_session(&node, "ana", "s", "again").await;
+        assert_eq!(answer_of(&again).answer, expected);
+        assert_eq!(received(&shop, "/order").len(), 1, "after {steps} steps");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_waits_for_a_slow_copy_or_says_that_it_may_lack_turns() {
+    for (pause, expected, notes) in [(2, "1 2", 0), (8, "2", 1)] {
+        let (shop, link) = (shop().await, Link::new(Duration::ZERO, 10_000));
+        let address = lab::free_address();
+        let desk = worker("desk", &shop, "").mesh(STEADY).port(address.port());
+        let url = format!("http://{}", link.relay_to(address));
+        let desk = desk.advertise(&url).start().await;
+        let laptop = worker("laptop", &shop, "").mesh(STEADY).seed(&desk);
+        let laptop = laptop.start().await;
+        settle(&[&desk, &laptop]).await;
+        // As in a gap of its copies, the laptop lacks the first turn.
+        let turn = json!([[1, 1], [{"role": "user", "content": "1"}]]);
+        let turns = json!({"removed": [0, 0], "turns": [turn]});
+        let update = json!({"agent": "ana", "id": "s", "key": "s", "known": [], "turns": turns});
+        post_with(
+            &desk.url(),
+            SESSION_PATH,
+            &update.to_string(),
+            from(&laptop),
+        )
+        .await;
+        link.pause(Duration::from_secs(pause));
+        let run = run_at(&laptop, &desk, "2").await;
+        let steps = run.steps.iter().filter(|step| step["type"] == "history");
+        assert_eq!(
+            (&*run.answer, steps.count()),
+            (expected, notes),
+            "{pause} s"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_is_sent_again_acts_once_at_each_gateway() {
+    for (agent, delay, answers) in [("ana", 1, 3), ("ana", 10, 3), ("own", 1, 2), ("own", 10, 2)] {
+        let shop = shop().await;
+        let worker = worker("worker", &shop, "").agent("own", &http_agent(&shop, "/order", ""));
+        let worker = worker.mesh(STEADY).start().await;
+        let callback = format!("callback: {{url: '{}'}}", shop.url("/answer"));
+        let channel =
+            format!("chat: {{type: slack, agent: {agent}, secret_env: SECRET, {callback}}}");
+        let mut gateways = Vec::new();
+        for name in ["one", "two"] {
+            let node = TestNode::new(name)
+                .mesh(STEADY)
+                .seed(&worker)
+                .channels(&channel);
+            let node = node.services("agents: false").variable("SECRET", SECRET);
+            gateways.push(node.start().await);
+            wait_for_replicas(gateways.last().unwrap(), agent, 1).await;
+        }
+        let send = async |gateway: usize, channel: &str| {
+            let message =
+                json!({"type": "message", "channel": channel, "ts": "1.5", "text": "buy"});
+            service_event(&gateways[gateway], &json!({ "event": message })).await;
+        };
+        send(0, "C1").await;
+        sleep(Duration::from_secs(delay)).await;
+        send(1, "C1").await;
+        // Another message with the same text.
+        send(1, "C2").await;
+        eventually("the answers arrive", || {
+            received(&shop, "/answer").len() >= answers
+        })
+        .await;
+        sleep(5 * STEP).await;
+        assert_eq!(received(&shop, "/order").len(), 2, "{agent} {delay}");
+        let delivered = received(&shop, "/answer");
+        let expected = if agent == "ana" { "buy" } else { "ordered" };
+        assert_eq!(delivered.len(), answers, "{delivered:?}");
+        assert!(
+            delivered.iter().all(|it| it["body"]["answer"] == expected),
+            "{delivered:?}"
+        );
+    }
+}
