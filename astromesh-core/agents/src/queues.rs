@@ -47,9 +47,9 @@ impl<K: Clone + Eq + Hash> Queues<K> {
         }
     }
 
-    /// Ends the wait of all tickets.
-    pub(crate) fn release_all(&self) {
-        self.queues.lock().clear();
+    /// Ends the wait of all tickets with such a key.
+    pub(crate) fn release(&self, is_released: impl Fn(&K) -> bool) {
+        self.queues.lock().retain(|key, _| !is_released(key));
     }
 }
 

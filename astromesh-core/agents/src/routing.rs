@@ -6,11 +6,13 @@ mod resumed_stream;
 mod retry_advice;
 mod selector;
 mod session_placement;
+mod session_queue;
 pub(crate) mod target;
 
 use crate::Depth;
 use crate::routing::request_body::{RequestBody, session_name};
 use crate::routing::resumed_stream::{Resume, with_resumption};
+use crate::routing::session_queue::{SessionTicket, hold};
 use crate::routing::target::{AgentRun, BackgroundRun, RunAttempt};
 use crate::run::reader::RunReader;
 use crate::run::{IS_RESUMED, RUN_ID};
@@ -42,14 +44,20 @@ pub(crate) struct PreparedRun {
     /// The request by which another node resumes the run if the first one dies. A long request has
     /// none, and neither has a node without a mesh.
     again: Option<Request<Bytes>>,
+    ticket: Option<SessionTicket>,
 }
 
 impl PreparedRun {
-    fn once(session: Option<Session>, request: Request<Body>) -> Self {
+    fn once(
+        session: Option<Session>,
+        request: Request<Body>,
+        ticket: Option<SessionTicket>,
+    ) -> Self {
         Self {
             session,
             request,
             again: None,
+            ticket,
         }
     }
 }
@@ -106,9 +114,10 @@ impl Agents {
             session,
             request,
             again,
+            ticket,
         } = match origin {
-            RequestOrigin::Node { .. } => PreparedRun::once(None, request),
-            _ => match self.prepare(agent, request).await {
+            RequestOrigin::Node { .. } => PreparedRun::once(None, request, None),
+            _ => match self.prepare(agent, request, RunAttempt::Resumable).await {
                 Ok(prepared) => prepared,
                 Err(response) => return response,
             },
@@ -145,29 +154,44 @@ impl Agents {
                 response = with_resumption(response, resume);
             }
         }
-        response
+        match ticket {
+            Some(ticket) if is_event_stream(response.headers()) => hold(ticket, response),
+            _ => response,
+        }
     }
 
-    /// Finds the session of a client's request, and gives the run its id.
+    /// Finds the session of a client's request, waits for its earlier runs, and gives the run its id. A resumed run has had its turn.
     pub(crate) async fn prepare(
         self: &Arc<Self>,
         agent: &Label,
         mut request: Request<Body>,
+        attempt: RunAttempt,
     ) -> Result<PreparedRun, Response> {
         request.headers_mut().remove(TOMBSTONES);
-        let Some(mesh) = &self.context.mesh else {
-            return Ok(PreparedRun::once(None, request));
-        };
+        if self.context.mesh.is_none() && self.session_wait(agent).is_none() {
+            return Ok(PreparedRun::once(None, request, None));
+        }
         let (mut head, body) = request.into_parts();
         let body = self.read_short(&head.headers, body).await?;
         let known: &[u8] = match &body {
             RequestBody::Short(bytes) => bytes,
             RequestBody::Unread(_) => &[],
         };
+        let name = session_name(&head.headers, known);
+        let ticket = match &name {
+            Ok(Some(name)) if attempt != RunAttempt::Resumed => {
+                self.wait_for_session(agent, name, &head.headers).await?
+            }
+            _ => None,
+        };
+        let Some(mesh) = &self.context.mesh else {
+            let request = Request::from_parts(head, body.into());
+            return Ok(PreparedRun::once(None, request, ticket));
+        };
         let nodes = mesh.routing.candidates(Capability::Agent(agent));
         let has_choice = || nodes.iter().filter(can_have_sessions).nth(1).is_some();
         // Also with one node: the session has to stay there when another one joins.
-        let session = match session_name(&head.headers, known) {
+        let session = match name {
             Ok(Some(name)) => Some((self.place_session(agent, &name, &head.headers, &nodes)).await),
             Err(response) if has_choice() => return Err(response),
             Ok(None) | Err(_) => None,
@@ -183,7 +207,11 @@ impl Agents {
         let bytes = match body {
             RequestBody::Short(bytes) => bytes,
             RequestBody::Unread(body) => {
-                return Ok(PreparedRun::once(session, Request::from_parts(head, body)));
+                return Ok(PreparedRun::once(
+                    session,
+                    Request::from_parts(head, body),
+                    ticket,
+                ));
             }
         };
         let id = match head.extensions.get() {
@@ -200,6 +228,7 @@ impl Agents {
             session,
             request,
             again: Some(again),
+            ticket,
         })
     }
 

@@ -54,6 +54,8 @@ enum Node {
 enum Fault {
     Kill(Node),
     Restart(Node),
+    /// A graceful stop, which cuts off the runs.
+    Stop(Node),
     Pause(Node),
     CutOff(Node),
     /// A firewall refuses new connections, and leaves the open ones silent.
@@ -78,7 +80,8 @@ const SINGLE: [Fault; 11] = [
     Split,
 ];
 
-const PAIRS: [[Fault; 2]; 8] = [
+const PAIRS: [[Fault; 2]; 9] = [
+    [Restart(OtherWorker), Stop(Worker)],
     [Split, Kill(Worker)],
     [Kill(Worker), Restart(Gateway)],
     [Pause(OtherWorker), Kill(Worker)],
@@ -237,7 +240,7 @@ impl Scene {
                 + &format!(
                     "  channels: {{shop: {{agent: ana, secret_env: SECRET, callback: {{url: '{url}/answer'}}}}}}\n"
                 )
-                + "  limits: {concurrent_requests: 200}\n";
+                + "  limits: {concurrent_requests: 200, stop_timeout: 3}\n";
             let model = format!("model: {{primary: {{provider: p, model: m{host}}}}}");
             let folder =
                 folder_with_agent("ana", &format!("{model}\n  tools: [{}]", tools.join(", ")));
@@ -275,6 +278,10 @@ impl Scene {
         match fault {
             Kill(node) => self.nodes[node as usize].kill(),
             Restart(node) => drop(self.nodes[node as usize].restart().await),
+            Stop(node) => {
+                self.nodes[node as usize].signal("-TERM");
+                self.nodes[node as usize].exit_code().await;
+            }
             Pause(node) => self.nodes[node as usize].signal("-STOP"),
             CutOff(node) => cut(node, 1, "DROP"),
             Refuse(node) => cut(node, 1, "REJECT"),
@@ -284,7 +291,7 @@ impl Scene {
 
     async fn end(&mut self, fault: Fault) {
         match fault {
-            Kill(node) => drop(self.nodes[node as usize].restart().await),
+            Kill(node) | Stop(node) => drop(self.nodes[node as usize].restart().await),
             Restart(_) => {}
             Pause(node) => self.nodes[node as usize].signal("-CONT"),
             CutOff(_) | Refuse(_) | Split => self.network.heal(),
@@ -293,6 +300,12 @@ impl Scene {
 
     fn steps(&self) -> Vec<(String, usize)> {
         self.server.requests().iter().filter_map(step_of).collect()
+    }
+
+    fn began_at_worker(&self, name: &str) -> bool {
+        let mut requests = self.server.requests().into_iter();
+        let first = requests.find(|it| step_of(it).is_some_and(|(found, _)| found == name));
+        first.is_some_and(|it| it.json()["model"] == format!("m{}", Worker as usize + 1))
     }
 
     async fn wait_until_quiet(&self) {
@@ -376,6 +389,10 @@ async fn play(workers: usize, faults: &[Fault]) -> Vec<String> {
         // After a kill, only a call that was in flight ends a run.
         let must_answer = match faults {
             [Kill(Worker) | Restart(Worker)] => name.starts_with(['0', '2', '4']),
+            // These wait for their model at both faults. The others may have lost their worker in the first one.
+            [Restart(OtherWorker), Stop(Worker)] => {
+                name.starts_with('0') && scene.began_at_worker(name)
+            }
             _ => false,
         };
         let lacks_answer = must_answer && !is_answered && *entry != Entry::Batch;

@@ -1,6 +1,6 @@
 //! Each run of a session sees the runs before it.
 
-use super::channels::{SECRET, service_event};
+use super::channels::{SECRET, send, service_event};
 use super::protocol::{WITH_MODEL, server};
 use crate::support::agent_nodes::{http_agent, wait_for_replicas};
 use crate::support::{
@@ -19,6 +19,7 @@ use lab::servers::scripted::{MockServer, call_response, reply_json, text_respons
 use maia::wire::NODE_ID_HEADER;
 use serde_json::{Value, json};
 use std::time::Duration;
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
 const STEP: Duration = Duration::from_secs(2);
@@ -122,6 +123,57 @@ async fn other_sessions_run_at_once_and_a_wait_ends_with_the_timeout() {
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 200, 200, 200, 409]);
     assert!(began.elapsed() < 5 * STEP, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn runs_that_wait_for_their_session_hold_no_slot() {
+    for has_gateway in [false, true] {
+        let shop = shop().await;
+        let desk = worker("desk", &shop, "parallel: 2");
+        let mut nodes = vec![
+            if has_gateway { desk.mesh(STEADY) } else { desk }
+                .start()
+                .await,
+        ];
+        if has_gateway {
+            let gateway = TestNode::new("gateway").mesh(STEADY).seed(&nodes[0]);
+            nodes.insert(0, gateway.services("agents: false").start().await);
+            settle(&[&nodes[0], &nodes[1]]).await;
+        }
+        let other = async {
+            sleep(STEP / 2).await;
+            timeout(4 * STEP, run_in_session(&nodes[0], "ana", "bob", "1")).await
+        };
+        let many = join_all((0..6).map(|_| run_in_session(&nodes[0], "ana", "ann", "1")));
+        answer_of(&tokio::join!(other, many).0.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_keeps_the_order_of_messages_and_leaves_the_rest_to_the_next_process() {
+    let (shop, home) = (shop().await, TempDir::new().unwrap());
+    let callback = format!("callback: {{url: '{}'}}", shop.url("/answer"));
+    let node = worker("desk", &shop, "")
+        .limits("stop_timeout: 11")
+        .home(&home);
+    let node = node.channels(&format!(
+        "chat: {{agent: ana, secret_env: SECRET, {callback}}}"
+    ));
+    let node = node.variable("SECRET", SECRET);
+    let first = node.clone().start().await;
+    for query in 1..=8 {
+        let body = json!({"query": query.to_string(), "session_id": "s"});
+        assert_eq!(send(&first, "chat", &body.to_string()).await.status, 202);
+    }
+    first.stop().await;
+    let _next = node.start().await;
+    let last = || received(&shop, "/answer").pop().unwrap_or_default();
+    eventually("the last one is answered", || {
+        last()["body"]["answer"]
+            .as_str()
+            .is_some_and(|it| it.starts_with("1 2 ") && it.ends_with(" 5 6 7 8"))
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-/// A callback that responds with `status`, and rejects the answer `poison`. It is also the server of an agent that repeats questions.
+/// A callback that responds with `status`, and to an answer such as `poison 400` with that one. It is also the server of an agent that repeats questions.
 struct Callback {
     server: MockServer,
     status: Arc<AtomicU16>,
@@ -31,7 +31,9 @@ impl Callback {
         let server = server(move |request| match request.path.as_str() {
             _ if request.method != "POST" => reply(200, "text/plain", ""),
             "/run" => reply_json(200, &json!({"answer": request.json()["query"]})),
-            _ if request.body.contains("poison") => reply(400, "text/plain", ""),
+            _ if let Some((_, rest)) = request.body.split_once("poison ") => {
+                reply(rest[..3].parse().unwrap(), "text/plain", "")
+            }
             _ => reply(present.load(Ordering::Relaxed), "text/plain", ""),
         });
         let server = server.await;
@@ -69,7 +71,7 @@ impl Callback {
             .skip(before)
             .filter(|it| it.path == "/answer");
         let answers = requests.map(|it| it.json()["body"]["answer"].as_str().map(str::to_owned));
-        answers.flatten().filter(|it| it != "poison").collect()
+        answers.flatten().collect()
     }
 }
 
@@ -109,7 +111,7 @@ fn copy(home: &TempDir) -> TempDir {
 
 #[tokio::test(start_paused = true)]
 async fn answers_wait_in_their_order_through_an_outage_and_a_kill() {
-    for (status, seconds) in [(503, 600), (502, 600), (500, 40)] {
+    for (status, seconds) in [(503, 600), (502, 500), (500, 40)] {
         let (callback, home) = (Callback::new(status).await, TempDir::new().unwrap());
         let node = callback.node(&home).start().await;
         for query in ["1", "2", "3"] {
@@ -131,14 +133,31 @@ async fn answers_wait_in_their_order_through_an_outage_and_a_kill() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_the_callback_rejects_holds_up_no_other() {
-    let (callback, home) = (Callback::new(200).await, TempDir::new().unwrap());
-    let node = callback.node(&home).start().await;
-    write(&node, "s", "poison").await;
-    write(&node, "s", "harmless").await;
-    sleep(Duration::from_secs(1)).await;
-    let mut requests = callback.server.requests().into_iter();
-    assert!(requests.any(|it| it.path == "/answer" && it.body.contains("harmless")));
+async fn answers_on_which_the_callback_fails_hold_up_later_ones_briefly() {
+    for (status, has_other_session, seconds) in [
+        (400, false, 1),
+        (500, false, 65),
+        (502, false, 620),
+        (502, true, 15),
+    ] {
+        let (callback, home) = (Callback::new(200).await, TempDir::new().unwrap());
+        let node = callback.node(&home).start().await;
+        let poison = format!("poison {status}");
+        for query in [&poison, &poison, "harmless"] {
+            write(&node, "s", query).await;
+        }
+        for _ in 0..seconds {
+            if has_other_session {
+                write(&node, "other", "hello").await;
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+        let mut requests = callback.server.requests().into_iter();
+        assert!(
+            requests.any(|it| it.path == "/answer" && it.body.contains("harmless")),
+            "{status}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

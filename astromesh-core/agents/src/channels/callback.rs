@@ -8,10 +8,11 @@ use astromesh_core::http::{HttpError, chain};
 use hyper::body::Bytes;
 use hyper::{StatusCode, Uri};
 use maia::Url;
+use parking_lot::Mutex;
 use secrecy::SecretString;
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// The time that one attempt may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,6 +32,8 @@ pub(crate) struct NotDelivered {
 pub(crate) enum Failure {
     /// It takes no answer at all now.
     Down,
+    /// A proxy or a tunnel says this while the program behind it is off, and some programs do if one answer fails.
+    BadGateway,
     /// It does not take this answer.
     Rejected,
     /// It may be either, and it may have passed the answer on.
@@ -44,6 +47,7 @@ pub(crate) struct Callback {
     client: OutboundClient,
     secret: SecretString,
     attempts: Semaphore,
+    last_success: Mutex<Option<Instant>>,
 }
 
 impl Callback {
@@ -62,7 +66,13 @@ impl Callback {
             client: OutboundClient::within(allowed),
             secret: secret.clone(),
             attempts: Semaphore::new(MAX_AT_ONCE),
+            last_success: Mutex::default(),
         }
+    }
+
+    /// Whether it has accepted an answer after this time.
+    pub(crate) fn has_accepted_since(&self, time: Instant) -> bool {
+        *self.last_success.lock() > Some(time)
     }
 
     /// Sends an answer once.
@@ -71,9 +81,12 @@ impl Callback {
         let (reason, failure) = match timeout(TIMEOUT, self.post(answer)).await {
             Ok(Ok(status)) => {
                 let failure = match status.as_u16() {
-                    200..300 => return Ok(()),
-                    // A proxy or a tunnel says so while the program behind it is off.
-                    429 | 502 | 503 => Failure::Down,
+                    200..300 => {
+                        *self.last_success.lock() = Some(Instant::now());
+                        return Ok(());
+                    }
+                    429 | 503 => Failure::Down,
+                    502 => Failure::BadGateway,
                     404 | 408 | 500.. => Failure::Unclear,
                     _ => Failure::Rejected,
                 };

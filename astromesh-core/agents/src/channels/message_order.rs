@@ -60,9 +60,10 @@ impl MessageOrder {
         room.try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
-    /// Ends the wait of all messages.
-    pub(crate) fn release_runs(&self) {
-        self.runs.release_all();
+    /// Ends the wait of the messages of this channel.
+    pub(crate) fn release_runs(&self, channel: &str) {
+        self.runs
+            .release(|conversation| conversation.channel == channel);
     }
 }
 

@@ -27,6 +27,7 @@ use maia::tokio::SystemClock;
 use maia::{Label, Url};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The name of the built-in agent.
 const ECHO: &str = "echo";
@@ -276,6 +277,9 @@ impl RegisteredAgent {
             idempotent: self.is_idempotent(false),
             idempotency_key: spec.is_some_and(|spec| spec.idempotency_key),
             resumes: matches!(&self.runner, Runner::Llm(agent) if agent.resumes()),
+            session_wait_ms: self
+                .session_wait()
+                .map(|wait| wait.as_millis().try_into().unwrap_or(u64::MAX)),
             trouble: self.error(),
             parallel: Some(self.slots),
             recent_requests: Vec::new(),
@@ -285,6 +289,14 @@ impl RegisteredAgent {
             has_other_tool_server: failing_tool_servers
                 .is_some_and(|failing| failing < tool_servers),
             has_tool_sessions: self.tools().is_some_and(ConfiguredTools::may_have_sessions),
+        }
+    }
+
+    /// How long a run waits for the earlier ones of its session. `None` if runs do not wait for each other.
+    pub(crate) fn session_wait(&self) -> Option<Duration> {
+        match &self.runner {
+            Runner::Llm(agent) => Some(agent.timeout()),
+            Runner::Echo | Runner::Http(_) => None,
         }
     }
 

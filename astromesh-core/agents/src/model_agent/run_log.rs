@@ -9,9 +9,10 @@ use crate::model_agent::model_answer::{MAX_CALLS, ToolCall};
 use crate::run::Run;
 use crate::run::history_message::HistoryMessage;
 use crate::run::session_key::SessionKey;
+use crate::sessions::member_message::Provers;
 use crate::sessions::memory::AgentMemory;
 use crate::sessions::replicated_store::ReplicatedStore;
-use crate::sessions::run_logs::{Provers, key, provers};
+use crate::sessions::run_logs::{key, provers};
 use crate::sessions::takeover::{Right, Takeovers};
 use crate::sessions::turn_list::TurnId;
 use astromesh_core::api::Usage;
@@ -28,8 +29,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-/// How long the copies of a log are kept if the run was cut off. The reason may be that this node stops.
-const CUT_OFF_TTL: Duration = Duration::from_secs(10);
+/// How long the copies of a log are kept if the run was cut off. The reason may be that this node stops, or that the gateway restarts,
+/// which then waits up to 6 s for deletions.
+const CUT_OFF_TTL: Duration = Duration::from_secs(16);
 
 /// The log of one run. Dropping it removes all copies.
 #[derive(Debug)]
@@ -154,7 +156,7 @@ impl RunLog {
     /// Tells other nodes that the run has begun. Without this, they could not know that no tool was called.
     pub(crate) async fn begin(&self) {
         let entry = || match &self.permission {
-            Permission::Revocable(right) => LogEntry::BeginAt(right.provers.clone()),
+            Permission::Revocable(right) => LogEntry::BeginAt(right.provers()),
             Permission::Granted | Permission::Denied => LogEntry::Begin,
         };
         self.add(entry).await;

@@ -3,7 +3,7 @@
 use crate::service::Agents;
 use astromesh_core::http::body_limit::{Longest, UploadTimeout, Uploader};
 use astromesh_core::http::response::{Response, error_response};
-use astromesh_core::http::{Body, peeked_body};
+use astromesh_core::http::{Body, full, peeked_body};
 use astromesh_core::identity::client_name::ClientName;
 use astromesh_core::json_tree;
 use astromesh_core::text::text_file::plain_json;
@@ -27,6 +27,15 @@ pub(crate) enum RequestBody {
     Short(Bytes),
     /// It is long or of unknown length, and is forwarded while it arrives.
     Unread(Body),
+}
+
+impl From<RequestBody> for Body {
+    fn from(body: RequestBody) -> Self {
+        match body {
+            RequestBody::Short(bytes) => full(bytes),
+            RequestBody::Unread(body) => body,
+        }
+    }
 }
 
 impl Agents {

@@ -17,6 +17,7 @@ pub(crate) enum MemberMessage {
     History(HistoryQuery),
     Call(CallSearch),
     Takeover(TakeoverRequest),
+    Witness(WitnessRequest),
     Watch(WatchRequest),
 }
 
@@ -61,34 +62,42 @@ pub(crate) struct CallSearch {
     pub(crate) cancels: bool,
 }
 
+/// The ids of the nodes that can prove that the first attempt at a run cannot act any more. They are in the first entry of its log.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Provers {
+    pub(super) worker: String,
+    pub(super) witness: Option<String>,
+}
+
 /// Asks for the right to act in the run with this log. The answer is the whole log, or `null`.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct TakeoverRequest {
     pub(crate) takeover: SessionKey,
 }
 
+/// Makes a node the next witness of the run with this log.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct WitnessRequest {
+    pub(crate) witness: SessionKey,
+    pub(crate) provers: Provers,
+}
+
 /// The request that a witness holds open at the worker of the run with this log.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct WatchRequest {
     pub(crate) watch: SessionKey,
+    /// The id of the witness.
+    pub(crate) by: String,
 }
 
 impl MemberMessage {
-    pub(crate) fn takeover(log: &SessionKey) -> Self {
-        let takeover = log.clone();
-        Self::Takeover(TakeoverRequest { takeover })
-    }
-
-    pub(crate) fn watch(log: &SessionKey) -> Self {
-        Self::Watch(WatchRequest { watch: log.clone() })
-    }
-
     pub(crate) fn parse(json: &[u8]) -> serde_json::Result<Self> {
         let first_key = json.split(|byte| *byte == b'"').nth(1);
         match first_key.unwrap_or_default() {
             b"history_of" => serde_json::from_slice(json).map(Self::History),
             b"mcp_client" => serde_json::from_slice(json).map(Self::Call),
             b"takeover" => serde_json::from_slice(json).map(Self::Takeover),
+            b"witness" => serde_json::from_slice(json).map(Self::Witness),
             b"watch" => serde_json::from_slice(json).map(Self::Watch),
             _ => serde_json::from_slice(json).map(Self::Update),
         }

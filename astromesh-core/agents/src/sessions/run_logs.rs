@@ -2,11 +2,12 @@
 
 use crate::MAX_BODY;
 use crate::run::session_key::SessionKey;
+use crate::sessions::member_message::Provers;
 use crate::sessions::replicated_store::ReplicatedStore;
 use crate::sessions::turn_list::TurnList;
 use astromesh_core::config::settings::HttpLimits;
 use maia::Label;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::time::Duration;
 
 /// The most bytes of a log: more text than most models read at once.
@@ -14,13 +15,6 @@ pub(crate) const MAX_BYTES: usize = MAX_BODY.bytes;
 
 /// How long they are kept if the node of the run is gone, and nobody has gone on with it.
 pub(super) const LOST_TTL: Duration = Duration::from_secs(3_600);
-
-/// The ids of the nodes that can prove that the first attempt at a run cannot act any more. They are in the first entry of its log.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Provers {
-    pub(super) worker: String,
-    pub(super) witness: Option<String>,
-}
 
 /// The logs in the memory of this node. All of them may take as much as all sessions.
 pub(crate) fn logs(limits: &HttpLimits) -> ReplicatedStore {

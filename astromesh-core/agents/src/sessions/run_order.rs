@@ -1,6 +1,6 @@
 //! The runs of a session have one order, so each sees the turns of those before it.
 //!
-//! Gateways send a session to one node, where its runs wait in a queue. A run comes to another node if that one is full or seems gone.
+//! Gateways send a session to one node, where the runs of all gateways wait in a queue. A run comes to another node if that one is full or seems gone.
 //! So the first run of a queue claims its session, and then asks other nodes for turns. It steps back while one of them has a claim too.
 //! Of two runs that claim a session at the same time, at least one sees the other.
 

@@ -13,21 +13,26 @@
 
 use crate::run::session_key::SessionKey;
 use crate::sessions::copies::SessionCopies;
-use crate::sessions::member_message::MemberMessage;
+use crate::sessions::member_message::{
+    MemberMessage, Provers, TakeoverRequest, WatchRequest, WitnessRequest,
+};
 use crate::sessions::replicated_store::ReplicatedStore;
-use crate::sessions::run_logs::{LOST_TTL, Provers};
+use crate::sessions::run_logs::LOST_TTL;
 use crate::sessions::turn_list::TurnList;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
 use astromesh_router::WatchEnd;
+use futures_util::future::join_all;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use maia::NodeId;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::collections::hash_map::{Entry, HashMap};
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -48,9 +53,19 @@ const RELEASED: Bytes = Bytes::from_static(b"true");
 #[derive(Debug)]
 pub(crate) struct Takeovers {
     logs: Arc<ReplicatedStore>,
-    own: Mutex<HashMap<SessionKey, watch::Sender<State>>>,
+    own: Mutex<HashMap<SessionKey, Arc<OwnRun>>>,
     /// Each gets a value when this node has a proof.
     witnessed: Mutex<HashMap<SessionKey, oneshot::Receiver<()>>>,
+}
+
+/// A run that has begun on this node.
+#[derive(Debug)]
+struct OwnRun {
+    /// The response to the watch is its only receiver.
+    state: watch::Sender<State>,
+    provers: Mutex<Provers>,
+    /// Whether it has lost its client, and is over.
+    is_cut_off: AtomicBool,
 }
 
 /// Who has the right to act in a run that has begun on this node, and who can give it away.
@@ -58,8 +73,6 @@ pub(crate) struct Takeovers {
 enum State {
     /// The run has it, and the witness has each of its calls.
     Watched,
-    /// The same, but the run has lost its client and is over.
-    CutOff,
     /// The run has it, and only this node can give it away.
     Unwatched,
     /// The run has it, and no log that another run could go on with.
@@ -75,8 +88,7 @@ enum State {
 pub(crate) struct Right {
     takeovers: Arc<Takeovers>,
     log: SessionKey,
-    state: watch::Sender<State>,
-    pub(crate) provers: Provers,
+    run: Arc<OwnRun>,
 }
 
 impl Takeovers {
@@ -95,31 +107,38 @@ impl Takeovers {
             worker: copies.own_id().to_string(),
             witness: copies.recipients(log).first().map(ToString::to_string),
         };
-        let state = watch::Sender::new(State::Watched);
-        if let Some(earlier) = self.own.lock().insert(log.clone(), state.clone()) {
-            earlier.send_replace(State::Gone);
+        let run = Arc::new(OwnRun {
+            state: watch::Sender::new(State::Watched),
+            provers: Mutex::new(provers),
+            is_cut_off: AtomicBool::new(false),
+        });
+        if let Some(earlier) = self.own.lock().insert(log.clone(), Arc::clone(&run)) {
+            earlier.state.send_replace(State::Gone);
         }
         Some(Right {
             takeovers: Arc::clone(self),
             log: log.clone(),
-            state,
-            provers,
+            run,
         })
     }
 
     /// Asks for the right to act in a resumed run. Returns the whole log if there is a proof.
     pub(crate) async fn take_over(&self, log: &SessionKey, provers: &Provers) -> Option<TurnList> {
         let copies = self.logs.copies()?;
-        let ask = async |id: &String| {
-            let id = NodeId::new(id).ok()?;
-            if id == *copies.own_id() {
-                return self.give_proof(log).await;
-            }
-            let message = MemberMessage::takeover(log);
-            copies.call(&id, &message, PROOF_TIMEOUT).await
+        let named = provers.witness.iter().chain([&provers.worker]);
+        // A worker that stops may have chosen another witness.
+        let mut nodes = BTreeSet::from_iter(copies.recipients(log));
+        nodes.extend(named.filter_map(|id| NodeId::new(id).ok()));
+        nodes.insert(copies.own_id().clone());
+        let message = MemberMessage::Takeover(TakeoverRequest {
+            takeover: log.clone(),
+        });
+        let ask = async |id: NodeId| match id == *copies.own_id() {
+            true => self.give_proof(log).await,
+            false => copies.call(&id, &message, PROOF_TIMEOUT).await,
         };
         let mut answers = FuturesUnordered::new();
-        for id in provers.witness.iter().chain([&provers.worker]) {
+        for id in nodes {
             answers.push(ask(id));
         }
         while let Some(answer) = answers.next().await {
@@ -133,10 +152,10 @@ impl Takeovers {
     /// Gives the right to act away, as the worker or as the witness. Returns the log if this node had it to give.
     pub(crate) async fn give_proof(&self, log: &SessionKey) -> Option<TurnList> {
         let own = self.own.lock().get(log).cloned();
-        if let Some(state) = own {
-            let from = [State::Watched, State::CutOff, State::Unwatched];
-            change(&state, &from, State::Gone).then_some(())?;
-            end_watch(&state).await;
+        if let Some(run) = own {
+            run.change(&[State::Watched, State::Unwatched], State::Gone)
+                .then_some(())?;
+            run.end_watch().await;
         } else {
             let proof = self.witnessed.lock().remove(log)?;
             timeout(WITNESS_WAIT, proof).await.ok()?.ok()?;
@@ -159,7 +178,10 @@ impl Takeovers {
         };
         let (takeovers, log) = (Arc::clone(self), log.clone());
         tokio::spawn(async move {
-            let message = MemberMessage::watch(&log);
+            let message = MemberMessage::Watch(WatchRequest {
+                watch: log.clone(),
+                by: copies.own_id().to_string(),
+            });
             let end = timeout(LOST_TTL, copies.watch(&worker, &message)).await;
             let has_proof = match end {
                 Ok(WatchEnd::ProcessEnded) => true,
@@ -174,70 +196,130 @@ impl Takeovers {
     }
 
     /// The response to the watch of a witness. It stays open while the witness has each call of the run.
-    pub(crate) fn answer_watch(&self, log: &SessionKey) -> Response {
-        let state = self.own.lock().get(log).map(watch::Sender::subscribe);
+    pub(crate) fn answer_watch(&self, request: &WatchRequest) -> Response {
+        let run = self.own.lock().get(&request.watch).cloned();
+        let watched = run.and_then(|run| Some((run.subscribe(&request.by)?, run)));
         let end = stream::once(async move {
-            let mut state = state?;
-            let is_over = |state: &State| !matches!(state, State::Watched | State::CutOff);
-            let last = *state.wait_for(is_over).await.ok()?;
-            (last == State::Released).then_some(Ok::<_, BoxError>(Frame::data(RELEASED)))
+            let (mut state, run) = watched?;
+            drop(state.wait_for(|state| *state != State::Watched).await);
+            let is_released = run.change(&[State::Released], State::Gone);
+            is_released.then_some(Ok::<_, BoxError>(Frame::data(RELEASED)))
         });
         Response::new(Body::new(StreamBody::new(end.filter_map(ready))))
     }
 
-    /// Leaves the runs that were cut off to their witnesses. Call this before the node stops, which would wait for their watches.
-    pub(crate) fn release_cut_off_runs(&self) {
-        for state in self.own.lock().values() {
-            change(state, &[State::CutOff], State::Released);
+    /// Gives each run a witness before this node stops, and leaves it those that are cut off: the stop would wait for their watches.
+    pub(crate) async fn hand_over(&self) {
+        let runs = self.own.lock().clone();
+        let handed_over = runs.iter().map(async |(log, run)| {
+            self.replace_witness(log, run).await;
+            if run.is_cut_off.load(Ordering::Relaxed) {
+                run.change(&[State::Watched], State::Released);
+            }
+        });
+        join_all(Vec::from_iter(handed_over)).await;
+    }
+
+    /// Chooses another witness if no watch is open. In a rolling restart, the first one may have stopped before this node.
+    async fn replace_witness(&self, log: &SessionKey, run: &OwnRun) -> Option<()> {
+        let copies = self.logs.copies()?;
+        let witness = copies.recipients(log).into_iter().next()?;
+        let provers = {
+            let mut provers = run.provers.lock();
+            let is_unwatched = run.state.receiver_count() == 0
+                && run.change(&[State::Watched, State::Unwatched], State::Unwatched);
+            // No watch is accepted until the new witness has the log.
+            provers.witness = is_unwatched.then_some(None)?;
+            Provers {
+                witness: Some(witness.to_string()),
+                ..provers.clone()
+            }
+        };
+        let last_entry = || self.logs.turns(log).ids().last();
+        let copied = last_entry();
+        self.logs
+            .copy_last(log)
+            .await
+            .contains(&witness)
+            .then_some(())?;
+        {
+            let mut present = run.provers.lock();
+            // A later entry may lead to a call that the witness lacks.
+            let is_whole =
+                last_entry() == copied && run.change(&[State::Unwatched], State::Watched);
+            *present = is_whole.then(|| provers.clone())?;
         }
+        let message = MemberMessage::Witness(WitnessRequest {
+            witness: log.clone(),
+            provers,
+        });
+        copies.call(&witness, &message, PROOF_TIMEOUT).await
+    }
+}
+
+impl OwnRun {
+    /// Returns whether the state was one of `from`.
+    fn change(&self, from: &[State], to: State) -> bool {
+        self.state.send_if_modified(|state| {
+            let is_allowed = from.contains(state);
+            if is_allowed {
+                *state = to;
+            }
+            is_allowed
+        })
+    }
+
+    /// Follows the state for the watch of this node. `None` if it is not the witness.
+    fn subscribe(&self, node: &str) -> Option<watch::Receiver<State>> {
+        let provers = self.provers.lock();
+        (provers.witness.as_deref() == Some(node)).then(|| self.state.subscribe())
+    }
+
+    /// Waits until the response to the watch has seen the last change of the state, and so has ended.
+    async fn end_watch(&self) {
+        drop(timeout(FLUSH_TIMEOUT, self.state.closed()).await);
     }
 }
 
 impl Right {
+    pub(crate) fn provers(&self) -> Provers {
+        self.run.provers.lock().clone()
+    }
+
     /// Whether the run may make the calls in the last entry of its log, which the nodes in `copied_to` have confirmed.
     pub(crate) async fn may_act(&self, copied_to: &[NodeId]) -> bool {
-        let witness = self.provers.witness.as_deref();
-        if !copied_to.iter().any(|id| Some(id.as_str()) == witness) {
-            change(&self.state, &[State::Watched], State::Unwatched);
-            end_watch(&self.state).await;
+        let witness = self.provers().witness;
+        if !copied_to
+            .iter()
+            .any(|id| Some(id.as_str()) == witness.as_deref())
+        {
+            self.run.change(&[State::Watched], State::Unwatched);
+            self.run.end_watch().await;
         }
-        *self.state.borrow() != State::Gone
+        *self.run.state.borrow() != State::Gone
     }
 
     /// The run goes on without a log.
     pub(crate) fn lose_log(&self) {
-        let from = [State::Watched, State::Unwatched];
-        change(&self.state, &from, State::Unlogged);
+        self.run
+            .change(&[State::Watched, State::Unwatched], State::Unlogged);
     }
 
     /// The run has lost its client. Another one can take it over until this is dropped.
     pub(crate) fn cut_off(&self) {
-        change(&self.state, &[State::Watched], State::CutOff);
+        self.run.is_cut_off.store(true, Ordering::Relaxed);
     }
 }
 
 impl Drop for Right {
     fn drop(&mut self) {
-        self.state.send_replace(State::Gone);
+        self.run.state.send_replace(State::Gone);
         let mut own = self.takeovers.own.lock();
-        if (own.get(&self.log)).is_some_and(|state| state.same_channel(&self.state)) {
+        if own
+            .get(&self.log)
+            .is_some_and(|run| Arc::ptr_eq(run, &self.run))
+        {
             own.remove(&self.log);
         }
     }
-}
-
-/// Returns whether the state was one of `from`.
-fn change(state: &watch::Sender<State>, from: &[State], to: State) -> bool {
-    state.send_if_modified(|state| {
-        let is_allowed = from.contains(state);
-        if is_allowed {
-            *state = to;
-        }
-        is_allowed
-    })
-}
-
-/// Waits until the response to the watch has seen the last change of the state, and so has ended.
-async fn end_watch(state: &watch::Sender<State>) {
-    drop(timeout(FLUSH_TIMEOUT, state.closed()).await);
 }

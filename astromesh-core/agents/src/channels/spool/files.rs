@@ -1,4 +1,5 @@
-//! The files of the spool: `message-NUMBER-RUN.json`, or `message-NUMBER-RUN.resumed.json` while a second process runs the message.
+//! The files of the spool: `message-NUMBER-RUN.json`, or `message-NUMBER-RUN.resumed.json` while a second process runs the message,
+//! or `message-NUMBER-RUN.postponed.json` if its process has stopped without beginning it.
 //! An answer that waits is beside it, in `message-NUMBER-RUN.answer.json`. Release 0.2.0 removes that file, and runs the message again
 //! if that is safe.
 //!
@@ -18,6 +19,7 @@ use std::sync::Arc;
 const PREFIX: &str = "message-";
 const ENDING: &str = ".json";
 const RESUMED_ENDING: &str = ".resumed.json";
+const POSTPONED_ENDING: &str = ".postponed.json";
 const ANSWER_ENDING: &str = ".answer.json";
 
 /// A message in the spool.
@@ -26,10 +28,22 @@ pub(crate) struct Entry {
     /// It orders the messages.
     pub(super) number: u64,
     pub(crate) message: Arc<Message>,
-    /// Whether a second process has begun to run it.
-    pub(crate) is_resumed: bool,
+    pub(crate) stage: Stage,
     /// Set while its answer waits for the callback.
     pub(crate) answer: Option<Answer>,
+}
+
+/// How far the run of a message has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// It has not begun. Its file does not say so, because it begins also if the disk is frozen.
+    Waiting,
+    /// It has not begun, and is left to the next process.
+    Postponed,
+    /// It may have begun.
+    Begun,
+    /// A second process may have begun it again.
+    Resumed,
 }
 
 #[derive(Debug)]
@@ -77,10 +91,11 @@ impl Entry {
     }
 
     fn file_name(&self, part: Part) -> String {
-        let ending = match part {
-            Part::Answer => ANSWER_ENDING,
-            Part::Message if self.is_resumed => RESUMED_ENDING,
-            Part::Message => ENDING,
+        let ending = match (part, self.stage) {
+            (Part::Answer, _) => ANSWER_ENDING,
+            (Part::Message, Stage::Waiting | Stage::Begun) => ENDING,
+            (Part::Message, Stage::Postponed) => POSTPONED_ENDING,
+            (Part::Message, Stage::Resumed) => RESUMED_ENDING,
         };
         format!("{PREFIX}{}-{}{ending}", self.number, self.message.run_id)
     }
@@ -161,7 +176,7 @@ impl MessageFiles {
             let mut entry = Entry {
                 number,
                 message,
-                is_resumed: name.ends_with(RESUMED_ENDING),
+                stage: stage(&name),
                 answer: None,
             };
             state.add_stored(&entry, Part::Message, name);
@@ -285,6 +300,16 @@ impl MessageFiles {
     pub(super) fn failure(&self) -> Option<String> {
         let failures = self.failures.lock();
         failures.write.clone().or_else(|| failures.sync.clone())
+    }
+}
+
+fn stage(file_name: &str) -> Stage {
+    if file_name.ends_with(RESUMED_ENDING) {
+        Stage::Resumed
+    } else if file_name.ends_with(POSTPONED_ENDING) {
+        Stage::Postponed
+    } else {
+        Stage::Begun
     }
 }
 

@@ -112,7 +112,7 @@ async fn run(fault: Fault) -> (SimulatedFolder, Vec<KnownMessage>) {
                     known.push(new);
                 }
             }
-            Resume(number) => spool.set_resumed(&known[number].message, true),
+            Resume(number) => spool.set_stage(&known[number].message, Stage::Resumed),
             Keep(number) => {
                 let answer = Answer::parse(format!(r#"["<{number}>"]"#).as_bytes());
                 spool.set_answer(&known[number].message, &answer.expect("it is JSON"));
@@ -183,7 +183,7 @@ async fn check(files: Files, known: &[KnownMessage], time: usize, case: &str) {
             let found = found.unwrap_or_else(|| panic!("{case}: message {id} is lost"));
             assert_eq!(found.message.run.query, it.message.run.query, "{case}");
             assert!(
-                found.is_resumed || !has_passed(it.resumed),
+                found.stage == Stage::Resumed || !has_passed(it.resumed),
                 "{case}: message {id} runs a third time"
             );
             assert!(

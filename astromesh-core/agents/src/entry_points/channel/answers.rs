@@ -9,8 +9,8 @@ use crate::channels::spool::Answer;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// How long after the arrival of a message the node tries to deliver its answer.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
@@ -26,8 +26,9 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause while the callback is down. After other failures the pauses keep doubling: it may have passed the answer on.
 const MAX_PAUSE_WHILE_DOWN: Duration = Duration::from_secs(16);
 
-/// How long later answers wait for one that may itself be the reason why the callback fails.
+/// How long later answers wait for one that may itself be the reason why the callback fails, and for one that gets 502.
 const ORDER_WAIT: Duration = Duration::from_secs(60);
+const BAD_GATEWAY_ORDER_WAIT: Duration = Duration::from_secs(600);
 
 /// How a delivery has ended.
 enum End {
@@ -58,18 +59,19 @@ impl Agents {
         let (channel, spool) = (Arc::clone(&delivery.channel), &self.channels.spool);
         let (message, answer) = (Arc::clone(&delivery.message), delivery.answer.clone());
         let (name, id) = (&channel.name, &message.id);
+        let rejected = Notify::new();
         let keep = async {
             sleep(STORE_AFTER).await;
             spool.set_answer(&message, &answer);
             spool.commit().await;
-            sleep(RESERVED_FOR).await;
+            drop(timeout(RESERVED_FOR, rejected.notified()).await);
             self.context.outcomes.count("callback_delayed");
             reserved = None;
             pending().await
         };
         let end = tokio::select! {
             biased;
-            end = self.deliver(&mut delivery) => end,
+            end = self.deliver(&mut delivery, &rejected) => end,
             end = keep => end,
         };
         match &end {
@@ -89,7 +91,8 @@ impl Agents {
         spool.commit().await;
     }
 
-    async fn deliver(&self, delivery: &mut Delivery) -> End {
+    /// Notifies `rejected` if the callback does not take this answer.
+    async fn deliver(&self, delivery: &mut Delivery, rejected: &Notify) -> End {
         let (message, spool) = (Arc::clone(&delivery.message), &self.channels.spool);
         // The answer to a message that was deleted during its wait or its run is not kept.
         let is_kept = spool.contains(&message);
@@ -99,8 +102,7 @@ impl Agents {
         if let Some(position) = &delivery.position {
             position.wait().await;
         }
-        let (mut next_attempt, mut failing_since) = (Instant::now(), None);
-        let mut has_failed = false;
+        let (mut next_attempt, mut last_failure) = (Instant::now(), None);
         loop {
             if is_kept && !spool.contains(&message) {
                 return End::Lost(
@@ -131,15 +133,28 @@ impl Agents {
             if Instant::now() >= last_attempt {
                 return End::Lost(reason);
             }
-            if !std::mem::replace(&mut has_failed, true) {
+            let earlier_failure = last_failure.replace(Instant::now());
+            if earlier_failure.is_none() {
                 let (name, id) = (&message.channel, &message.id);
                 log::warn!("channel {name}: the answer to {id} waits for the callback: {reason}");
             }
+            let takes_others =
+                earlier_failure.is_some_and(|time| callback.has_accepted_since(time));
+            let order_wait = match failure {
+                Failure::Down => KEPT_FOR,
+                _ if takes_others => Duration::ZERO,
+                Failure::BadGateway => BAD_GATEWAY_ORDER_WAIT,
+                Failure::Unclear => ORDER_WAIT,
+                Failure::Rejected => Duration::ZERO,
+            };
+            if began.elapsed() >= order_wait {
+                delivery.position = None;
+            }
             match failure {
                 Failure::Down => pause = pause.min(MAX_PAUSE_WHILE_DOWN),
-                Failure::Unclear
-                    if failing_since.get_or_insert_with(Instant::now).elapsed() < ORDER_WAIT => {}
-                Failure::Unclear | Failure::Rejected => delivery.position = None,
+                Failure::BadGateway if !takes_others => pause = pause.min(MAX_PAUSE_WHILE_DOWN),
+                Failure::Rejected => rejected.notify_one(),
+                Failure::BadGateway | Failure::Unclear => {}
             }
             next_attempt = last_attempt.min(Instant::now() + pause);
             pause *= 2;

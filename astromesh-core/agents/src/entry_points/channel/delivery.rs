@@ -32,16 +32,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 pub(super) const MAX_AGE: Duration = Duration::from_secs(3_600);
 
 impl Agents {
-    /// Puts a message behind the earlier ones of its session. `None` if it runs at once.
-    fn enqueue(&self, message: &Message) -> Option<Position> {
-        let position = self.channels.order.enqueue_run(message);
-        // In this order, a stop either is seen here or finds the message in its queue.
-        if self.context.lifecycle.phase() != Phase::Running {
-            return None;
-        }
-        position
-    }
-
     /// Reserves the delivery of an answer to a callback, which may last as long as the result.
     pub(super) fn reserve_delivery(&self) -> Result<OwnedSemaphorePermit, Response> {
         let is_running = self.context.lifecycle.phase() == Phase::Running;
@@ -84,12 +74,15 @@ impl Agents {
         if !self.channels.spool.add(&message) {
             return;
         }
-        let mut position = self.enqueue(&message);
+        let mut position = self.channels.order.enqueue_run(&message);
         let (agents, channel) = (Arc::clone(self), Arc::clone(channel));
         tokio::spawn(async move {
             let reserved = agents
                 .wait_for_turn(&message, position.as_ref(), Some(reserved))
                 .await;
+            if !agents.channels.spool.begin(&message) {
+                return;
+            }
             let outcome = run_at(&mut position, agents.run_new(&channel, &message, head)).await;
             agents
                 .send_outcome(channel, message, outcome, position, reserved)

@@ -1,11 +1,13 @@
 //! Answers the messages that an earlier process has acknowledged.
 //!
-//! An answer that has waited goes to the callback. Nothing says how far the other runs have come, so each is treated like a background run whose node is gone: it is resumed or repeated if
+//! An answer that has waited goes to the callback. A message that a stop has postponed runs as a new one. Nothing says how far the other
+//! runs have come, so each is treated like a background run whose node is gone: it is resumed or repeated if
 //! that is safe, and otherwise the callback gets an error.
 
 use crate::Agents;
 use crate::channels::message::Message;
 use crate::channels::message_order::run_at;
+use crate::channels::spool::Stage;
 use crate::channels::{LeftMessage, OpenChannel};
 use crate::entry_points::channel::answers::Delivery;
 use crate::entry_points::channel::delivery::{MAX_AGE, failure};
@@ -75,16 +77,13 @@ impl Agents {
         }
         let reserved = self.wait_for_turn(&message, position.as_ref(), None).await;
         // If a second process has died during the run, the message may be the reason.
-        let may_run = !entry.is_resumed
+        let may_run = entry.stage != Stage::Resumed
             && message.age() < MAX_AGE
             && message.agent == channel.settings.agent.as_str();
         let outcome = match may_run {
             true => {
-                run_at(
-                    &mut position,
-                    self.resume_message(&channel, &message, start),
-                )
-                .await
+                let run = self.resume_message(&channel, &message, entry.stage, start);
+                run_at(&mut position, run).await
             }
             false => Some(unknown_outcome(&message).await),
         };
@@ -117,8 +116,13 @@ impl Agents {
         self: &Arc<Self>,
         channel: &OpenChannel,
         message: &Message,
+        stage: Stage,
         start: Instant,
     ) -> Option<RunOutcome> {
+        let (may_have_begun, next_stage) = match stage {
+            Stage::Waiting | Stage::Postponed => (false, Stage::Begun),
+            Stage::Begun | Stage::Resumed => (true, Stage::Resumed),
+        };
         let (spool, deadline) = (&self.channels.spool, Instant::now() + START_TIMEOUT);
         while Instant::now() < deadline {
             if self.context.lifecycle.is_stopping() {
@@ -127,17 +131,19 @@ impl Agents {
             // Nothing says whether an unknown agent may be run twice.
             if self.is_known(&channel.settings.agent) || !spool.contains(message) {
                 self.wait_for_deletions(start).await;
-                spool.set_resumed(message, true);
+                spool.set_stage(message, next_stage);
                 spool.commit().await;
                 let (mut head, ()) = Request::new(()).into_parts();
                 (head.method, head.headers) = (Method::POST, message.header_map());
                 let request = channel.request(head, &message.run);
-                let outcome = self.run_spooled(channel, message, true, request).await;
+                let outcome = self
+                    .run_spooled(channel, message, may_have_begun, request)
+                    .await;
                 if outcome.status != StatusCode::SERVICE_UNAVAILABLE || outcome.forbids_retry() {
                     return Some(outcome);
                 }
                 // Nothing has run.
-                spool.set_resumed(message, false);
+                spool.set_stage(message, stage);
                 spool.commit().await;
             }
             sleep(INTERVAL).await;
