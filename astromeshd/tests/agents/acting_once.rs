@@ -240,7 +240,7 @@ impl Scene {
                 + &format!(
                     "  channels: {{shop: {{agent: ana, secret_env: SECRET, callback: {{url: '{url}/answer'}}}}}}\n"
                 )
-                + "  limits: {concurrent_requests: 200, stop_timeout: 3}\n";
+                + "  limits: {concurrent_requests: 200, stop_timeout: 15}\n";
             let model = format!("model: {{primary: {{provider: p, model: m{host}}}}}");
             let folder =
                 folder_with_agent("ana", &format!("{model}\n  tools: [{}]", tools.join(", ")));
@@ -410,6 +410,9 @@ async fn play(workers: usize, faults: &[Fault]) -> Vec<String> {
 async fn no_fault_makes_a_tool_act_twice() {
     let faults = SINGLE.iter().map(std::slice::from_ref);
     let faults = faults.chain(PAIRS.iter().map(|pair| &pair[..]));
+    // Such as `SCENE=Split`.
+    let wanted = std::env::var("SCENE").unwrap_or_default();
+    let faults = faults.filter(|faults| format!("{faults:?}").contains(&wanted));
     // The quick search has each sequence of faults with one size of the mesh.
     let scenes = faults.enumerate().flat_map(|(place, faults)| {
         let sizes = [2, 3, 5].into_iter().cycle().skip(place);
