@@ -40,7 +40,7 @@ pub struct Owner {
     /// Its machine, if the name is the host name. A name that somebody has chosen identifies the node by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     machine: Option<Machine>,
-    /// The role of a container. Nothing else tells the successor of a container from another one that shares its volume.
+    /// The role of a container. A new container with another role shares the volume, and does not replace this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     role: Option<String>,
 }

@@ -208,7 +208,8 @@ impl Takeovers {
         Response::new(Body::new(StreamBody::new(end.filter_map(ready))))
     }
 
-    /// Gives each run a witness before this node stops, and leaves it those that are cut off: the stop would wait for their watches.
+    /// Gives each run a witness before this node stops. A run that has lost its client is released to its witness, so that its watch
+    /// does not delay the stop.
     pub(crate) async fn hand_over(&self) {
         let runs = self.own.lock().clone();
         let handed_over = runs.iter().map(async |(log, run)| {

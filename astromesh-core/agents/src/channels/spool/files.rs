@@ -3,7 +3,7 @@
 //! An answer that waits is beside it, in `message-NUMBER-RUN.answer.json`. Release 0.2.0 removes that file, and runs the message again
 //! if that is safe.
 //!
-//! A file is written once, and that of a message before it is acknowledged. So a file that a crash has left incomplete is simply removed.
+//! Each file is written once, and a message is acknowledged only after its write. So a file that a crash has left incomplete is removed.
 //! All functions block.
 
 use crate::channels::message::Message;

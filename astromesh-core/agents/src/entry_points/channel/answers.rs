@@ -26,8 +26,10 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause while the callback is down. After other failures the pauses keep doubling: it may have passed the answer on.
 const MAX_PAUSE_WHILE_DOWN: Duration = Duration::from_secs(16);
 
-/// How long later answers wait for one that may itself be the reason why the callback fails, and for one that gets 502.
+/// How long a failing answer holds up later ones. The callback may fail only on this answer.
 const ORDER_WAIT: Duration = Duration::from_secs(60);
+
+/// The same after a 502, which more often means that the callback is down.
 const BAD_GATEWAY_ORDER_WAIT: Duration = Duration::from_secs(600);
 
 /// How a delivery has ended.
