@@ -159,7 +159,7 @@ impl Agents {
                 Failure::BadGateway | Failure::Unclear => {}
             }
             next_attempt = last_attempt.min(Instant::now() + pause);
-            pause *= 2;
+            pause = KEPT_FOR.min(2 * pause);
         }
     }
 }
