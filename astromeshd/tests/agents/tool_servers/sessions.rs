@@ -234,15 +234,18 @@ async fn a_server_without_sessions_gets_only_the_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_initialized_only_once_serves_all_conversations() {
+async fn a_server_that_is_initialized_only_once_needs_shared_session() {
     let model = model().await;
-    let shop = Shop::with_limit(400, 1, "Invalid Request: Server already initialized").await;
-    let node = node(&model, &[("ana", &agent(&shop.server, ""))], &[]).await;
-    for _ in 0..2 {
-        assert_eq!(ask(&node, "a", "1").await, "1");
-        assert_eq!(ask(&node, "b", "2").await, "12");
-        // The server restarts.
-        shop.carts.lock().unwrap().clear();
+    for keys in ["", "shared_session: true"] {
+        let shop = Shop::with_limit(400, 1, "Invalid Request: Server already initialized").await;
+        let node = node(&model, &[("ana", &agent(&shop.server, keys))], &[]).await;
+        let answers = [ask(&node, "a", "1").await, ask(&node, "b", "2").await];
+        if keys.is_empty() {
+            let names_setting = answers.iter().all(|it| it.contains("shared_session"));
+            assert!(names_setting, "{answers:?}");
+        } else {
+            assert_eq!(answers, ["1", "12"]);
+        }
     }
 }
 
