@@ -12,7 +12,7 @@ use lab::{eventually, ok_if};
 use maia::Url;
 use maia::key::{Key, Keys, Scope};
 use maia::view::Status;
-use std::process::Command;
+use std::collections::BTreeMap;
 
 /// The settings of a node without a mesh.
 fn alone(name: &str, role: &str) -> Settings {
@@ -364,9 +364,8 @@ async fn run_asks_a_model_if_there_is_no_such_agent() {
     daemon.kill().await;
 }
 
-/// A shell runs the commands. A function in place of the daemon prints the variables, and the test starts a node with them.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_commands_of_mesh_invite_start_a_full_node_in_the_mesh() {
+async fn the_variables_of_mesh_invite_start_a_full_node_in_the_mesh() {
     let key = Key::generate().expose();
     let environment = Environment::empty()
         .with("ASTROMESH_MESH_ENABLED", "true")
@@ -375,18 +374,17 @@ async fn the_commands_of_mesh_invite_start_a_full_node_in_the_mesh() {
     let one = start(settings_of(&environment)).await;
     let run_cli_with_key =
         async |line| run_cli_with(&local_url(&one), &[("ASTROMESH_KEY", &key)], line).await;
-    let invitation = run_cli_with_key("mesh invite").await;
-    assert_eq!(invitation.code, 0, "{invitation:?}");
+    // A node on loopback makes no code, and the key is no substitute for one.
+    let refusal = run_cli_with_key("mesh invite").await;
+    assert_eq!((refusal.code, &*refusal.stdout), (1, ""), "{refusal:?}");
+    assert!(refusal.stderr.contains("--json"), "{refusal:?}");
 
-    let script = format!("astromeshd() {{ env; }}\n{}", invitation.stdout);
-    let mut shell = Command::new("sh");
-    let shell: CliOutput = (shell.env_clear().args(["-c", &script]).output())
-        .expect("a shell")
-        .into();
-    let variables = shell.stdout.lines().filter_map(|line| line.split_once('='));
-    let environment = variables.fold(Environment::empty(), |all, (name, value)| {
-        all.with(name, value)
-    });
+    let invitation = run_cli_with_key("--json mesh invite").await;
+    assert_eq!(invitation.code, 0, "{invitation:?}");
+    let variables: BTreeMap<String, String> =
+        serde_json::from_str(&invitation.stdout).expect("variables");
+    let add = |all: Environment, (name, value): (&String, &String)| all.with(name, value);
+    let environment = variables.iter().fold(Environment::empty(), add);
     let two = start(settings_of(&environment)).await;
     let status = run_cli_with_key("mesh status --wait 2").await;
     assert_eq!(status.code, 0, "{status:?}");
