@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 """The clients of the mesh in the test cluster. They run in a pod, and call the mesh at ADDRESS, which is host:port.
+Without --token, they send the token in ASTROMESH_TOKEN, if there is one.
 
     clients.py ADDRESS request PATH [--body JSON] [--token TOKEN]    prints the status and the body of one response
     clients.py ADDRESS chat WORDS                                    fails unless a stream with so many words is complete
@@ -13,6 +14,7 @@ import collections
 import contextlib
 import http.client
 import json
+import os
 import pathlib
 import select
 import sys
@@ -40,6 +42,7 @@ class Client:
 
     def request(self, path, body=None, token=None):
         self.is_connected()
+        token = token or os.environ.get("ASTROMESH_TOKEN")
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         self.connection.request("POST" if body else "GET", path, body and body.encode(), headers)
         response = self.connection.getresponse()

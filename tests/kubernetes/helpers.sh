@@ -82,9 +82,34 @@ restart_mesh() {
     wait_for_mesh
 }
 
-# client ARGUMENT...: runs clients.py in a pod, against the Service of the mesh.
+# client_script SCRIPT ARGUMENT...: runs a script in a pod, with the token that the installation of the mesh has printed, if any.
+client_script() {
+    local token=''
+    [ ! -e "$namespace.token" ] || token=$(<"$namespace.token")
+    kubectl --namespace apps exec client -- /usr/bin/env "ASTROMESH_TOKEN=$token" /usr/bin/python3 "/scripts/$1" "${@:2}"
+}
+
+# client ARGUMENT...: runs clients.py against the Service of the mesh.
 client() {
-    kubectl --namespace apps exec client -- /usr/bin/python3 /scripts/clients.py "maia.$namespace:8000" "$@"
+    client_script clients.py "maia.$namespace:8000" "$@"
+}
+
+# add_volumes COUNT: makes empty volumes for new claims. This cluster has no StorageClass that would.
+add_volumes() {
+    local folder
+    for _ in $(seq "$1"); do
+        folder=$(mktemp -d "$CLUSTER/volume-XXXXXX")
+        kubectl create --filename - <<END
+apiVersion: v1
+kind: PersistentVolume
+metadata: {generateName: volume-}
+spec:
+  capacity: {storage: 20Gi}
+  accessModes: [ReadWriteOnce]
+  local: {path: "$folder"}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: Exists}]}]}}
+END
+    done
 }
 
 wait_for_service() {
@@ -142,6 +167,7 @@ remove_namespaces() {
     for namespace; do
         # If a namespace still has pods, Kubernetes looks at it again only after half of their grace period.
         k delete deployments,statefulsets --all
+        rm -f "$namespace.token"
         eventually prints 'No resources found' k get pods
         kubectl delete namespace "$namespace" --ignore-not-found --timeout="${TIMEOUT}s"
     done

@@ -17,14 +17,19 @@ the_manifests_match_the_schema() {
     ! "$own/bin/kubernetes-validate" --strict "$scratch/wrong.yaml"
 }
 
-# kubectl adds the key to the manifests. It needs no cluster for this.
+the_manifest_keeps_the_folders_of_its_pods() {
+    grep -F volumeClaimTemplates "$manifest"
+    ! grep -F emptyDir "$manifest"
+}
+
+# kubectl makes the Secret, and gives it a new name for each key. It needs no cluster for this.
 the_manifests_with_a_key_match_the_schema() {
     mkdir "$scratch/kubernetes"
     cp recipes/kubernetes/*.yaml "$scratch/kubernetes/"
     tests/support/launch.sh "$binaries/astromeshctl" key new >"$scratch/kubernetes/mesh.key"
     kubectl kustomize "$scratch/kubernetes" >"$scratch/with-key.yaml"
     target/kubernetes-validate/bin/kubernetes-validate --strict "$scratch/with-key.yaml"
-    grep -F 'value: /run/secrets/maia/mesh.key' "$scratch/with-key.yaml"
+    grep -F 'secretName: maia-key-' "$scratch/with-key.yaml"
 }
 
 the_chart_renders_its_values() {
@@ -38,6 +43,7 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
 run_test 'the manifests match the schema of Kubernetes' the_manifests_match_the_schema
+run_test 'the manifest keeps the folders of its pods' the_manifest_keeps_the_folders_of_its_pods
 if command -v kubectl >/dev/null; then
     run_test 'the manifests with a key match the schema' the_manifests_with_a_key_match_the_schema
 else

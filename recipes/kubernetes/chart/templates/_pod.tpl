@@ -9,8 +9,10 @@
 metadata:
   labels:
     {{- merge (dict "app.kubernetes.io/component" $node.role) $node.selector $node.podLabels $node.labels | toYaml | nindent 4 }}
+  {{- with include "astromesh.podAnnotations" . | fromYaml }}
   annotations:
-    {{- include "astromesh.podAnnotations" . | nindent 4 }}
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   {{- with include "astromesh.serviceAccount" $root }}
   serviceAccountName: {{ quote . }}

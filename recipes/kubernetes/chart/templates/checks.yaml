@@ -42,12 +42,12 @@
 {{- end }}
 {{- end }}
 {{- end }}
-{{- /* Helm shows only the first failure, so this one names all missing choices. kustomization.yaml adds the key to the plain manifest. */}}
+{{- /* Helm shows only the first failure, so this one names all missing choices. */}}
 {{- $needsKey := not (or .Values.key.secretName .Values.key.acceptPlain) }}
 {{- $needsStorage := false }}
 {{- range $node := $roles }}
 {{- $needsStorage = or $needsStorage (not (kindIs "bool" $node.storage.persistent)) }}
 {{- end }}
-{{- if and (or $needsKey $needsStorage) (not .Values.plainManifest) }}
+{{- if or $needsKey $needsStorage }}
 {{- fail (include "astromesh.choices" (dict "key" $needsKey "storage" $needsStorage)) }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- if .Values.networkPolicy.enabled }}
-# Without a key, every program that can reach the port can join the mesh. So only the nodes, and pods with the label astromesh.io/client
-# in any namespace, can connect. Add this label to your monitoring. Probes of the kubelet are always allowed.
+# Only the nodes, and pods with the label astromesh.io/client in any namespace, can connect. Add this label to your monitoring. Probes of
+# the kubelet are always allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
