@@ -10,7 +10,7 @@ part_tests() {
     step 'compilation of the tests' cargo test --locked --workspace --no-run
     background_step 'machines that sleep' 'machines that sleep and are woken: this needs root and iproute2' tests/sleep/run
     background_step 'the first minute' 'two machines that join by a code: this needs root, iproute2, iptables and curl' tests/first_minute/obstacles.py
-    background_step 'strangers' 'strangers at each way to start: this needs root, iproute2 and curl' tests/first_minute/strangers.py
+    background_step 'strangers' 'strangers at each way to start: this needs root, iproute2, curl, nginx and HAProxy' tests/first_minute/strangers.py
     step 'tests' cargo_tests
     step 'slow tests' tests/checks/ignored.sh slow
     step 'tests that need other programs or root' ignored_tests
@@ -180,7 +180,7 @@ part_vllm() {
 }
 
 test_tools() {
-    apt_tools chromium curl fish ip:iproute2 iptables nginx:nginx-light promtool:prometheus redis-server strace unshare:util-linux zsh \
+    apt_tools chromium curl fish haproxy ip:iproute2 iptables nginx:nginx-light promtool:prometheus redis-server strace unshare:util-linux zsh \
         || echo 'some tools cannot be installed; the summary names the tests that need them'
     # For tests/monitoring/run, which reports it if the module is missing.
     python3 -c 'import yaml' 2>/dev/null || pip_tool PyYAML==6.0.5 || true

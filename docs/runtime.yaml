@@ -11,9 +11,8 @@ metadata:
   name: custom
 spec:
   api:
-    # The address to listen on: one of this machine, or 0.0.0.0 for all. By default all with a key, with `open` and in
-    # the image, and else 127.0.0.1. Without a key, every machine that reaches this address can use the node and join
-    # it.
+    # The address to listen on: one of this machine, or 0.0.0.0 for all. By default all with a key and in the image, and
+    # else 127.0.0.1. Without a key, every machine that reaches this address can use the node and join it.
     host: 127.0.0.1
     # The port for clients and other nodes. [ASTROMESH_PORT]
     port: 8000
@@ -24,7 +23,8 @@ spec:
     hosts: [maia.example.com]
     # Origins of web pages that may call this node; "*" for all. None by default. [ASTROMESH_ORIGINS]
     origins: ["https://app.example.com"]
-    # With true, the node accepts every client, because something in front of it authenticates them. [ASTROMESH_OPEN]
+    # With true, the node accepts every client, because something in front of it authenticates them. It does not change
+    # `host`. [ASTROMESH_OPEN]
     open: false
     # Names of clients whose tokens are not accepted. None by default. Changes need no restart. [ASTROMESH_REVOKED]
     revoked: [old-app]

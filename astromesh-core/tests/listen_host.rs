@@ -49,7 +49,7 @@ fn only_a_key_or_the_owner_opens_a_node() {
     let choices = [
         (None, ("ASTROMESH_OPEN", "false"), None),
         (None, ("ASTROMESH_PLAIN", "accepted"), None),
-        (None, ("ASTROMESH_OPEN", "true"), Some("0.0.0.0")),
+        (None, ("ASTROMESH_OPEN", "true"), None),
         (None, ("ASTROMESH_KEY", &key), Some("0.0.0.0")),
         (None, image, Some("0.0.0.0")),
         (Some("127.0.0.1"), image, Some("127.0.0.1")),
@@ -75,6 +75,19 @@ fn the_default_of_the_image_yields_to_the_file_and_is_no_configuration() {
     assert!(with_file.api.host.is_loopback());
     let bare = load("", None, &image);
     assert!(bare.find_servers && bare.warnings.is_empty());
+}
+
+#[test]
+fn a_file_that_is_printed_in_the_image_has_only_a_named_address() {
+    let image = Environment::empty().with("ASTROMESH_DEFAULT_HOST", "0.0.0.0");
+    for host in [None, Some("0.0.0.0")] {
+        let flags = Flags {
+            host: host.map(str::to_owned),
+            ..Flags::default()
+        };
+        let file = Settings::as_file(&flags, &image).expect("valid settings");
+        assert_eq!(file.contains("0.0.0.0"), host.is_some(), "{file}");
+    }
 }
 
 #[test]

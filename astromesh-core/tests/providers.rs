@@ -35,6 +35,46 @@ fn key(provider: &ProviderSettings) -> Option<&str> {
 }
 
 #[test]
+fn a_paid_key_from_the_shell_is_for_this_machine_until_the_file_names_it() {
+    let (none, named) = ("  {}", "  providers: [{name: openai}]");
+    let no_change = ("OPENAI_BASE_URL", "");
+    // The `spec`, whether the file is that of `--invite`, a further variable, and the providers that only this machine may use.
+    for (spec, is_own_file, (name, value), expected) in [
+        (none, true, no_change, &["openai"][..]),
+        (
+            none,
+            true,
+            ("OPENAI_BASE_URL", "https://a.example/v1"),
+            &["openai"],
+        ),
+        (named, true, ("ANTHROPIC_API_KEY", "sk-2"), &["anthropic"]),
+        (named, true, no_change, &[]),
+        (none, false, no_change, &[]),
+        (none, true, ("OPENAI_BASE_URL", "http://gpu:8080/v1"), &[]),
+        (none, true, ("STATE_DIRECTORY", "/var/lib/astromesh"), &[]),
+        (none, true, ("ASTROMESH_DEFAULT_HOST", "0.0.0.0"), &[]),
+    ] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("runtime.yaml");
+        fs::write(&path, format!("{HEAD}{spec}")).expect("it can be written");
+        let mut environment = Environment::empty()
+            .with("OPENAI_API_KEY", "sk-1")
+            .with(name, value);
+        if is_own_file {
+            environment = environment.with_own_file(path.clone());
+        }
+        let flags = Flags {
+            config: Some(path),
+            ..Flags::default()
+        };
+        let settings = Settings::load(&flags, &environment).expect("valid settings");
+        let local_only = settings.providers.iter().filter(|it| it.is_local_only);
+        let names: Vec<_> = local_only.map(|it| it.name.as_str()).collect();
+        assert_eq!(names, expected, "{spec}, {is_own_file}, {name}={value}");
+    }
+}
+
+#[test]
 fn variables_of_official_clients_add_providers() {
     assert_eq!(loaded("  {}", &[]).len(), 0);
     let all = loaded(

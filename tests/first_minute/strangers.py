@@ -4,10 +4,10 @@
     tests/first_minute/strangers.py [PATTERN]
 
 The stranger tries to chat, to use a session and to join, at each port that the start has opened. It must get in only where the user
-has named an address, or set `open`. The recipes are in tests/containers/suite/strangers.sh, and the service and the package in
+has named an address, and no start may show the key. The recipes are in tests/containers/suite/strangers.sh, and the service and the package in
 tests/packaging/systemd.sh.
 
-You need root, Debian's packages iproute2 and curl, and our programs and examples in target/debug or in the folder $BIN.
+You need root, Debian's packages iproute2, curl, nginx-light and haproxy, and our programs and examples in target/debug or in the folder $BIN.
 """
 
 import dataclasses
@@ -17,6 +17,7 @@ import re
 import shutil
 import sys
 import tempfile
+import textwrap
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -54,6 +55,12 @@ class Start:
     spec: str = ""
     # It has started when this many ports are open.
     ports: int = 1
+    # Further files in the owner's folder.
+    files: dict = dataclasses.field(default_factory=dict)
+    # A pattern that its output must have.
+    shows: str = ""
+    # A pattern for the status and the body that a guest with a token gets for the model `paid`.
+    tells_guest: str = ""
 
 
 def daemon_starts():
@@ -67,8 +74,11 @@ def daemon_starts():
     yield Start("astromeshd", spec="mesh: {enabled: false, bind: '0.0.0.0:8000'}")
     yield Start("ASTROMESH_PLAIN=accepted astromeshd")
     yield Start("astromeshd --print >printed.yaml && astromeshd --config printed.yaml")
+    yield Start("ASTROMESH_DEFAULT_HOST=0.0.0.0 astromeshd --print >printed.yaml && astromeshd --config printed.yaml")
     yield Start(f"astromeshd --config {ROOT}/recipes/package/runtime.yaml")
-    yield Start("astromeshd --invite")
+    yield Start("astromeshd --invite", shows="copies of sessions and batches")
+    in_pipe = "until astromeshctl mesh invite >said 2>&1; do sleep 0.2; done; cat said; wait"
+    yield Start(f"astromeshd --invite >log & {in_pipe}", shows="astromeshd --join")
     yield Start("astromeshd --join CODE")
     # A file in the working folder hides the key of --invite.
     hidden = "INVITE_ONCE; echo '{apiVersion: astromesh/v1, kind: RuntimeConfig}' >runtime.yaml &&"
@@ -89,9 +99,53 @@ def daemon_starts():
     yield Start(f"astromeshd --host {OWNER} {SEED}", admits=EVERYTHING)
     yield Start("astromeshd", spec=f"api: {{host: 0.0.0.0}}, {mesh}", admits=EVERYTHING)
     yield Start("astromeshd", spec="mesh: {enabled: true, bind: '0.0.0.0:8000'}", admits=EVERYTHING)
-    yield Start("ASTROMESH_OPEN=true astromeshd", admits=CLIENT)
+    yield Start("ASTROMESH_OPEN=true astromeshd")
+    yield Start(f"ASTROMESH_OPEN=true astromeshd {SEED}", refuses=DAEMON_REFUSES)
+    yield Start("ASTROMESH_OPEN=true astromeshd --host 0.0.0.0", admits=CLIENT)
     yield Start(f"ASTROMESH_OPEN=true ASTROMESH_KEY={KEY} astromeshd {SEED}", admits=CLIENT)
     yield Start(f"ASTROMESH_PLAIN=accepted ASTROMESH_KEY={KEY} astromeshd {SEED}", admits=EVERYTHING)
+
+
+def proxy_starts():
+    """Proxies on the node's machine, with their defaults, which do not name the client."""
+    folders = " ".join(f"{name}_temp_path .;" for name in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
+    # Before 1.29.7, nginx speaks HTTP/1.0 by default.
+    for settings in ["proxy_http_version 1.0;", "proxy_http_version 1.1; proxy_set_header Host $host;"]:
+        server = f"server {{ listen 81; location / {{ proxy_pass http://127.0.0.1:8000; {settings} }} }}"
+        text = f"daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {folders} {server} }}"
+        line = f"astromeshd --invite & nginx -p . -e stderr -c nginx.conf; : '{settings}'"
+        yield Start(line, ports=2, files={"nginx.conf": text}, shows="--join")
+    text = "listen front\n mode http\n bind :81\n server node 127.0.0.1:8000\n"
+    yield Start("astromeshd --invite & haproxy -q -db -f haproxy.cfg", ports=2, files={"haproxy.cfg": text}, shows="--join")
+
+
+def guest_starts():
+    # Nothing listens there. So a request that may use the key fails with 502 or 503, and any other with 404.
+    paid = "OPENAI_API_KEY=invented OPENAI_BASE_URL=https://127.0.0.1:9/v1"
+    line = re.escape("`providers: [{name: openai}]`")
+    doctor = "until astromeshctl doctor 2>&1 | grep -F providers:; do sleep 0.2; done; wait"
+    yield Start(f"{paid} astromeshd --invite", shows=line, tells_guest=f"(?s){line}.*status 404")
+    yield Start(f"{paid} astromeshd --join CODE >log & {doctor}", shows=line, tells_guest=f"(?s){line}.*status 404")
+    named = "echo '  providers: [{name: openai}]' >>.astromesh/runtime.yaml"
+    yield Start(f"INVITE_ONCE; {named}; {paid} astromeshd", tells_guest="status 50[23]")
+    # The first node of a mesh has nobody to ask for the revocations. Any other one waits for them.
+    hosts = {"hosts": f"127.0.0.1 localhost\n127.0.1.1 owner.example owner\n{FRIEND} friend owner.elsewhere.example\n"}
+    key = "mkdir .astromesh; astromeshctl key new >.astromesh/mesh.key; export ASTROMESH_KEY_FILE=.astromesh/mesh.key"
+    waits = "(?s)which tokens are revoked.*status 503"
+    for seed, answer in {
+        "owner:8000": "status 404", "owner.example:8000": "status 404", "owner:8001": waits, "owner.elsewhere.example:8000": waits,
+    }.items():
+        line = f"mount --bind hosts /etc/hosts; {key}; astromeshd --host {OWNER} --seed {seed} --seed friend:8000"
+        yield Start(line, files=hosts, tells_guest=answer)
+
+
+def manifest_start():
+    """A pod of the plain manifest, in a network that enforces no NetworkPolicy."""
+    text = (ROOT / "recipes/kubernetes/maia.yaml").read_text()
+    settings = textwrap.dedent(re.search(r"runtime\.yaml: \|\n(.*?)^---", text, re.DOTALL | re.MULTILINE)[1])
+    key = "ASTROMESH_KEY_FILE=mesh.key" if "name: ASTROMESH_KEY_FILE" in text else ""
+    line = f"astromeshctl key new >mesh.key; {key} ASTROMESH_DEFAULT_HOST=0.0.0.0 astromeshd --config manifest.yaml"
+    return Start(line, files={"manifest.yaml": settings})
 
 
 def profile_starts():
@@ -136,6 +190,8 @@ def start_owner(machines, start):
     (owner.home / ".resolv.conf").write_text("nameserver 127.0.0.1\n")
     if start.spec:
         (owner.home / "runtime.yaml").write_text(f"{{apiVersion: astromesh/v1, kind: RuntimeConfig, spec: {{{start.spec}}}}}")
+    for name, text in start.files.items():
+        (owner.home / name).write_text(text)
     if "CODE" in line:
         line = line.replace("CODE", invite(machines["friend"])[1])
     if "INVITE_ONCE" in line:
@@ -181,6 +237,17 @@ def what_gets_in(stranger, port):
     return admitted
 
 
+def check_guest(machines, pattern):
+    made = output_of(machines["owner"], "ASTROMESH_KEY_FILE=.astromesh/mesh.key astromeshctl key client guest --can models")
+    token = re.search(r"amc\S+", made)[0]
+    chat = json.dumps({"model": "paid", "messages": [{"role": "user", "content": "hello"}]})
+    line = f"curl -s -m {TIMEOUT} -w ' status %{{http_code}}' -H 'Authorization: Bearer {token}' --json '{chat}'"
+    deadline = time.monotonic() + TIMEOUT
+    while not re.search(pattern, answer := output_of(machines["stranger"], f"{line} http://{OWNER}:8000/v1/chat/completions")):
+        assert time.monotonic() < deadline, f"a guest gets: {answer}"
+        time.sleep(0.5)
+
+
 def check(machines, start):
     window, deadline = start_owner(machines, start), time.monotonic() + TIMEOUT
     ports = set()
@@ -194,6 +261,10 @@ def check(machines, start):
         assert all(way in window.text for way in start.refuses), f"the error does not name {start.refuses}:\n{window.text}"
         return
     assert len(ports) >= start.ports, f"it does not start:\n{window.text}"
+    assert window.wait_for(start.shows, deadline), f"it does not show {start.shows}:\n{window.text}"
+    assert "amk1-" not in window.text, "it shows the key"
+    if start.tells_guest:
+        check_guest(machines, start.tells_guest)
     admitted = set().union(*(what_gets_in(machines["stranger"], port) for port in ports))
     assert not window.has_ended, f"it has ended:\n{window.text}"
     assert admitted == start.admits, f"the stranger gets {sorted(admitted)}, and should get {sorted(start.admits)}"
@@ -217,7 +288,7 @@ def run(start):
 
 
 def main():
-    missing = [program for program in ["ip", "ss", "curl", "unshare"] if not shutil.which(program)]
+    missing = [program for program in ["ip", "ss", "curl", "unshare", "nginx", "haproxy"] if not shutil.which(program)]
     if os.geteuid() != 0 or missing:
         print(f"not run: this needs root, and these programs are missing: {', '.join(missing) or 'none'}")
         sys.exit(3)
@@ -226,7 +297,8 @@ def main():
     forgotten = {file.stem for file in (ROOT / "examples").glob("*.rs")} - started - EXAMPLES_LEFT_OUT
     assert not forgotten, f"add these examples to example_starts: {forgotten}"
     pattern = sys.argv[1] if sys.argv[1:] else ""
-    starts = [start for start in [*daemon_starts(), *profile_starts(), *examples] if re.search(pattern, name_of(start))]
+    starts = [*daemon_starts(), *proxy_starts(), *guest_starts(), manifest_start(), *profile_starts(), *examples]
+    starts = [start for start in starts if re.search(pattern, name_of(start))]
     # They mostly wait.
     with ThreadPoolExecutor(AT_A_TIME) as threads:
         failed = list(threads.map(run, starts)).count(False)

@@ -5,6 +5,7 @@
 //! what it knows: refusing would disable a lone laptop, and the first machine after a power cut. Only a newcomer refuses tokens beyond
 //! that time, because it knows nothing of a mesh that others have begun.
 
+use crate::addresses::advertised_url::is_own_name;
 use crate::members::announced::is_alive;
 use astromesh_core::clock;
 use astromesh_core::config::settings::{MeshSettings, Seed};
@@ -99,9 +100,20 @@ impl State {
 
 /// Whether the node at `own` may be the first of its mesh: it has no seeds, or is among them. `resolved` are their addresses. The node
 /// also finds itself by calling its seeds, but behind NAT it may be unable to.
-pub(crate) fn may_be_first(mesh: &MeshSettings, resolved: &[Url], own: &Url) -> bool {
-    let is_own = |seed: &Seed| matches!(seed, Seed::Place(url) if url == own);
-    mesh.seeds.is_empty() || mesh.seeds.iter().any(is_own) || resolved.contains(own)
+pub(crate) async fn may_be_first(
+    mesh: &MeshSettings,
+    resolved: &[Url],
+    own: &Url,
+    hostname: &str,
+) -> bool {
+    for seed in &mesh.seeds {
+        if let Seed::Place(url) = seed
+            && (url == own || url.port() == own.port() && is_own_name(url.host(), hostname).await)
+        {
+            return true;
+        }
+    }
+    mesh.seeds.is_empty() || resolved.contains(own)
 }
 
 impl CatchUp {

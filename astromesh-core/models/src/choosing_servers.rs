@@ -50,6 +50,8 @@ pub struct Providers {
     pub(crate) servers: Servers,
     /// The found servers that have stopped, by their ports.
     pub(crate) stopped: BTreeMap<u16, StoppedServer>,
+    /// The names of the providers that are left out, because only programs on this machine may use them.
+    pub(crate) local_only: Vec<String>,
     pub(crate) has_echo: bool,
     pub(crate) echo_log: Arc<ReplicaLog>,
     pub(crate) client: ProviderClient,
@@ -69,6 +71,7 @@ impl Providers {
             providers: Vec::new(),
             servers: Servers::default(),
             stopped: BTreeMap::new(),
+            local_only: Vec::new(),
             has_echo: settings.services.contains(&Service::Inference) && settings.defaults.echo,
             echo_log: Arc::default(),
             client: ProviderClient::new(&settings.limits, false, Halt::default(), changes)
@@ -98,6 +101,7 @@ impl Providers {
         Self {
             servers: self.servers.with(names),
             stopped: BTreeMap::new(),
+            local_only: Vec::new(),
             has_echo: self.has_echo,
             echo_log: Arc::clone(&self.echo_log),
             client: ProviderClient::new(
@@ -454,6 +458,11 @@ impl Providers {
     /// The servers that the node had found, and that have stopped since.
     pub fn stopped_servers(&self) -> Vec<StoppedServer> {
         self.stopped.values().cloned().collect()
+    }
+
+    /// The names of the providers that are left out, because they have a paid key from the shell.
+    pub fn local_only(&self) -> Vec<String> {
+        self.local_only.clone()
     }
 
     /// Requests the first lists of found servers. Until these arrive, a paid service gets the requests for their models.

@@ -182,15 +182,8 @@ async fn address_towards_seeds(
     is_wanted: impl Fn(IpAddr) -> bool,
 ) -> Option<IpAddr> {
     for seed in seeds {
-        let places: Vec<SocketAddr> = match seed.host() {
-            Host::Ip(ip) => vec![SocketAddr::new(*ip, seed.port())],
-            Host::Name(name) => {
-                let found = timeout(LOOKUP_TIMEOUT, dns::resolve(name)).await;
-                let found = found.ok().and_then(Result::ok).into_iter().flatten();
-                found.map(|ip| SocketAddr::new(ip, seed.port())).collect()
-            }
-        };
-        for place in places {
+        for ip in addresses_of_host(seed.host()).await {
+            let place = SocketAddr::new(ip, seed.port());
             // A listener on IPv4 alone cannot be reached at an IPv6 address.
             if place.is_ipv6() && address.is_ipv4() {
                 continue;
@@ -202,6 +195,30 @@ async fn address_towards_seeds(
         }
     }
     None
+}
+
+/// Whether `host` is the name of the machine `hostname`. The node may not listen where that name leads: Debian maps it to 127.0.1.1,
+/// with and without its domain. In another domain, the same name can be another machine.
+pub(crate) async fn is_own_name(host: &Host, hostname: &str) -> bool {
+    let Host::Name(name) = host else {
+        return false;
+    };
+    let short = |name: &str| name.split('.').next().map(str::to_ascii_lowercase);
+    name.eq_ignore_ascii_case(hostname)
+        || short(name) == short(hostname)
+            && (addresses_of_host(host).await.iter()).any(IpAddr::is_loopback)
+}
+
+/// Returns the addresses of a host. There are none if the lookup fails.
+async fn addresses_of_host(host: &Host) -> Vec<IpAddr> {
+    match host {
+        Host::Ip(ip) => vec![*ip],
+        Host::Name(name) => {
+            let found = timeout(LOOKUP_TIMEOUT, dns::resolve(name)).await;
+            let found = found.ok().and_then(Result::ok);
+            found.into_iter().flatten().collect()
+        }
+    }
 }
 
 /// Returns the local address that the system would use to reach `remote`. Connecting a datagram socket sends nothing.

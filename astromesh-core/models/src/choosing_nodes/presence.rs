@@ -103,7 +103,8 @@ impl Models {
     pub(crate) fn not_found(&self, request: &ModelRequest, providers: &Providers) -> Response {
         let names = self.names(providers);
         let known: Vec<&str> = names.iter().map(String::as_str).collect();
-        let name_advice = self.name_advice(&request.wanted(), providers, |_| true);
+        let mut name_advice = self.name_advice(&request.wanted(), providers, |_| true);
+        name_advice.extend(self.local_only_advice(providers));
         let (advice, known) = match self.advice_for_missing(request, providers) {
             // The name is right, so no other is suggested.
             Some(advice) => (vec![advice], &[][..]),
@@ -143,12 +144,21 @@ impl Models {
         advice.take(MAX_ADVISED_SERVERS).collect()
     }
 
+    /// How to share the providers that nodes keep from this client. One of them may have the model.
+    fn local_only_advice(&self, providers: &Providers) -> Vec<String> {
+        let (own, others) = (self.own_list(providers), self.router.inventory.others());
+        let nodes = once(&own).chain(others.lists().map(|(_, node, _)| &**node));
+        let advice = nodes.filter_map(NodeServers::local_only_advice);
+        advice.take(MAX_ADVISED_SERVERS).collect()
+    }
+
     /// The list of this node, if it had only these `providers`.
     fn own_list(&self, providers: &Providers) -> NodeServers {
         NodeServers {
             node: self.context.node.name.to_string(),
             models: providers.servers(),
             stopped_servers: providers.stopped_servers(),
+            local_only_providers: providers.local_only(),
             ..NodeServers::default()
         }
     }

@@ -116,7 +116,7 @@ pub(crate) async fn files_and_batches(call: Call<'_>) -> HandlerResult {
         return Err(common_error(StatusCode::SERVICE_UNAVAILABLE, detail));
     }
     let is_node = call.app.router.origin(call.headers()).is_node();
-    let is_local = !is_node && call.client.is_local(call.headers());
+    let is_local = !is_node && call.is_local();
     let run = runner(call.app);
     Ok(batches.answer(call.request, is_local, run).await)
 }

@@ -32,6 +32,11 @@ impl Call<'_> {
         self.request.headers()
     }
 
+    /// Whether a program on this machine sends the request.
+    pub(crate) fn is_local(&self) -> bool {
+        self.app.is_local(self.client, &self.request)
+    }
+
     /// Checks that an administrator sends the request: a caller with the key if the mesh has one, otherwise a program on this machine.
     ///
     /// # Errors

@@ -67,7 +67,7 @@ async fn enabled(
     endpoint: Endpoint,
     request: Request<Body>,
 ) -> HandlerResult {
-    let is_local = client.is_local(request.headers());
+    let is_local = app.is_local(client, &request);
     let is_administrator = app.is_administrator(client, request.headers());
     let (head, body) = request.into_parts();
     let body = read(app, endpoint, body).await?;

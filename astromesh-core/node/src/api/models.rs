@@ -21,7 +21,7 @@ pub(crate) async fn infer(call: Call<'_>) -> HandlerResult {
     let sender = Sender {
         origin,
         address: Some(call.client.header_value.clone()),
-        is_local: !origin.is_node() && call.client.is_local(call.headers()),
+        is_local: !origin.is_node() && call.is_local(),
         may_run_agents: call.may_run_agents && origin == RequestOrigin::Client,
         is_background: false,
         may_continue: true,
@@ -31,7 +31,7 @@ pub(crate) async fn infer(call: Call<'_>) -> HandlerResult {
 
 /// Handles the calls by which Ollama's clients pull, copy, create and delete models.
 pub(crate) async fn manage(call: Call<'_>) -> HandlerResult {
-    let is_local = call.client.is_local(call.headers());
+    let is_local = call.is_local();
     call.app.copies.manage(is_local, call.request).await
 }
 

@@ -208,9 +208,7 @@ fn joining(seeds: &[SeedStatus]) -> String {
 /// `GET /v1/system/status`, with `?recent` also the queues and the requests in flight of the members.
 pub(crate) async fn status(call: Call<'_>) -> HandlerResult {
     let app = call.app;
-    let providers = app
-        .models
-        .providers_for(call.client.is_local(call.headers()));
+    let providers = app.models.providers_for(call.is_local());
     // The load costs a request to each member, and `doctor` asks every member for its status.
     let has_load = wants_recent(call.request.uri().query());
     let nodes = if has_load {

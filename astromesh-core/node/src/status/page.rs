@@ -95,7 +95,7 @@ struct Tab {
 pub(crate) async fn show(call: Call<'_>) -> HandlerResult {
     let app = call.app;
     let address = Address::parse(call.request.uri().query().unwrap_or_default());
-    let is_local = call.client.is_local(call.headers());
+    let is_local = call.is_local();
     let snapshot = Snapshot::take(app, &app.models.providers_for(is_local)).await;
     let (view, filter) = (&address.view, &address.filter);
     let content = match view {

@@ -49,7 +49,7 @@ pub(crate) fn may_read(call: &Call<'_>) -> bool {
     // Without a key, the id and the address of a member identify it.
     let is_member = client.is_verified()
         || !app.settings.requires_key() && app.router.is_forwarded(headers, client.ip());
-    needs_token || is_member || client.is_local(headers)
+    needs_token || is_member || call.is_local()
 }
 
 /// The requests of all nodes. Waits for the others, but at most for `limit`.

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// Responds to the request.
 pub(crate) async fn list(call: Call<'_>) -> HandlerResult {
     let app = call.app;
-    let is_local = call.client.is_local(call.headers());
+    let is_local = call.is_local();
     let nodes = servers::all(app, &app.models.providers_for(is_local), LIST_TIMEOUT).await;
     let mesh = app.mesh.as_ref().map(|mesh| members(app, mesh));
     Ok(json(StatusCode::OK, &assess(app, nodes, mesh.as_ref())))

@@ -42,7 +42,7 @@ fn https_advice(app: &App) -> Vec<String> {
     let mut variables = ["HTTPS_PROXY", "https_proxy"].into_iter();
     let proxy = variables.find(|name| app.settings.environment.get(name).is_some());
     let mut advice = Vec::new();
-    for provider in app.models.providers().status() {
+    for provider in app.models.providers_here().status() {
         let name = provider.name;
         if let Some(variable) = proxy
             && provider.trouble.is_some()

@@ -146,6 +146,19 @@ impl Environment {
         self.get(DEFAULT_HOST).is_some()
     }
 
+    /// Whether the variables are those of a person's shell, which has them for other programs too: the node has its configuration from
+    /// `--invite` or `--join`, and is neither a service nor a container.
+    pub(super) fn is_shell(&self, origin: &Origin) -> bool {
+        let has_own_file = matches!(origin, Origin::File(path) if self.own_file() == Some(path));
+        let is_service = self.get("STATE_DIRECTORY").is_some() || self.has_service_folder();
+        has_own_file && !is_service && !self.is_image()
+    }
+
+    /// The host name of the machine.
+    pub fn hostname(&self) -> &str {
+        &self.hostname
+    }
+
     /// Whether nobody has chosen the name of the node. The file that a container generates at each start has the host name in it.
     pub(super) fn is_named_after_host(&self, file: &ConfigFile, is_generated: bool) -> bool {
         match file.overridden_by(NODE_NAME) {
