@@ -23,14 +23,15 @@ pub fn is_running(program: &str) -> Result<bool, String> {
 fn is_same(program: &str, process: &OsStr) -> bool {
     // Linux shows 15 letters of a name.
     const MAX_LETTERS: usize = 15;
-    let name = |text: &OsStr| {
-        let file = Path::new(text).file_name().unwrap_or_default();
-        let file = file.to_string_lossy().to_lowercase();
-        let file = file.trim_suffix(".exe");
-        file.chars().take(MAX_LETTERS).collect::<String>()
+    let file = |path: &OsStr| {
+        let name = Path::new(path).file_name().unwrap_or_default();
+        name.to_string_lossy().to_lowercase()
     };
-    let wanted = name(program.as_ref());
-    !wanted.is_empty() && name(process) == wanted
+    let (program, process) = (file(program.as_ref()), file(process));
+    let stem = program.trim_suffix(".exe");
+    let is_shown =
+        |name: &str| name == process || name.chars().take(MAX_LETTERS).eq(process.chars());
+    !stem.is_empty() && (is_shown(stem) || is_shown(&format!("{stem}.exe")))
 }
 
 #[cfg(test)]
@@ -48,6 +49,11 @@ mod tests {
             ("", "", false),
             ("steam", "steam.exe", true),
             ("steam.exe", "Steam.exe", true),
+            ("Cyberpunk2077.exe", "Cyberpunk2077.e", true),
+            ("Cyberpunk2077", "Cyberpunk2077.e", true),
+            ("Cyberpunk", "Cyberpunk2077.e", false),
+            ("HorizonForbiddenWest", "HorizonForbiddenWest.exe", true),
+            ("HorizonForbiddenWest.exe", "HorizonForbidde", true),
         ] {
             assert_eq!(is_same(program, process.as_ref()), expected, "{program}");
         }
