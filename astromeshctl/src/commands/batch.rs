@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
     example = "astromeshctl batch",
     note = "The batch continues if the command ends or machines fail. Run the same command again to get the answers.",
     note = "Without a file or an id, the command lists your batches. With --json, it then prints the response of `GET /v1/batches`.",
-    note = "The command exits with 1 if requests have failed or were cancelled.",
+    note = "The command exits with 1 if requests have failed or were cancelled. In a table, a cut or empty answer counts as none.",
     note = "--timeout limits each call to the node, not the batch. Its default is 30 s."
 )]
 pub(crate) struct Options {
@@ -319,7 +319,7 @@ fn remark_on_unanswered(
             format!("{count} failed, the first with \"{error}\": astromeshctl batch {id} shows why")
         }
         None => format!(
-            "{count} have no answer, or it was deleted: astromeshctl batch {id} shows the results"
+            "{count} have no answer, or it is cut, empty or deleted: astromeshctl batch {id} shows the results"
         ),
     };
     let why =

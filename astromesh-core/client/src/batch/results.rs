@@ -2,6 +2,7 @@
 
 use crate::client::{DaemonClient, error_in};
 use crate::error::ClientError;
+use astromesh_core::api::incomplete_reason;
 use astromesh_core::text::printable;
 use serde::Deserialize;
 use serde::de::{Deserializer, Visitor};
@@ -93,7 +94,7 @@ impl Results {
         (!line.is_failure).then_some(&line.text)
     }
 
-    /// The text of the answer to a chat request.
+    /// The text of the answer to a chat request. `None` if it is empty or cut, which a table could not show.
     pub(super) fn text(&self, id: &str) -> Option<String> {
         let field = |json, name| {
             let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
@@ -104,11 +105,17 @@ impl Results {
             "choices",
         )?;
         let choices: Vec<&RawValue> = serde_json::from_str(choices).ok()?;
-        let content = field(field(choices.first()?.get(), "message")?, "content")?;
-        match serde_json::from_str::<Vec<Value>>(content) {
-            Ok(parts) => Some(parts.iter().filter_map(|it| it["text"].as_str()).collect()),
-            Err(_) => lossy_text(content),
+        let choice = choices.first()?.get();
+        let end = field(choice, "finish_reason").and_then(lossy_text);
+        if end.as_deref().and_then(incomplete_reason).is_some() {
+            return None;
         }
+        let content = field(field(choice, "message")?, "content")?;
+        let text: String = match serde_json::from_str::<Vec<Value>>(content) {
+            Ok(parts) => parts.iter().filter_map(|it| it["text"].as_str()).collect(),
+            Err(_) => lossy_text(content)?,
+        };
+        (!text.trim().is_empty()).then_some(text)
     }
 }
 
@@ -128,4 +135,35 @@ fn lossy_text(json: &str) -> Option<String> {
     }
     let mut json = serde_json::Deserializer::from_str(json);
     json.deserialize_bytes(Lossy).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_whole_text_is_an_answer_in_a_table() {
+        for (content, end, expected) in [
+            (json!("Der Stuhl."), json!("stop"), Some("Der Stuhl.")),
+            (json!("Der Stuhl."), json!(null), Some("Der Stuhl.")),
+            (json!("Der Ti"), json!("length"), None),
+            (json!("Der Ti"), json!("content_filter"), None),
+            (json!(""), json!("stop"), None),
+            (json!([{"text": "\n"}]), json!("stop"), None),
+        ] {
+            let choice = json!({"message": {"content": content}, "finish_reason": end});
+            let text = json!({"response": {"body": {"choices": [choice]}}}).to_string();
+            let results = Results {
+                lines: vec![ResultLine {
+                    text,
+                    is_failure: false,
+                }],
+                places: [("1".to_owned(), 0)].into(),
+            };
+            assert_eq!(results.text("1").as_deref(), expected, "{choice}");
+            // The lines of `batch ID` have each answer as it is.
+            assert!(results.to_json_lines().contains(&choice.to_string()));
+        }
+    }
 }
