@@ -64,6 +64,13 @@ pub struct UsageRow {
     pub queued: u32,
 }
 
+impl UsageRow {
+    /// Whether a server has answered a request of the row, or only the rest of one.
+    pub fn has_use(&self) -> bool {
+        self.requests > 0 || self.server_seconds > 0.0
+    }
+}
+
 impl UsageList {
     /// What each client has used of each model on all nodes and days together. The first one has used most.
     pub fn totals(&self) -> Vec<UsageRow> {

@@ -69,6 +69,7 @@ pub struct ModelUse {
     began: Option<Instant>,
     answered: Option<AnswerTokens>,
     watcher: Option<Watcher>,
+    is_rest: bool,
 }
 
 /// What a server reports of an answer.
@@ -128,6 +129,7 @@ impl UsageTable {
             began: None,
             answered: None,
             watcher: None,
+            is_rest: false,
         }
     }
 
@@ -206,7 +208,7 @@ impl Rows {
 
     fn add_to_months(&mut self, days: Vec<(Key, Row)>) {
         for ((day, client, model), row) in days {
-            if row.requests > 0 {
+            if row.has_use() {
                 let key = (day.first_of_month(), client, model);
                 if self.months.rows.len() >= MAX_ROWS_OF_MONTHS
                     && !self.months.rows.contains_key(&key)
@@ -268,6 +270,11 @@ impl ModelUse {
         }
     }
 
+    /// It asks for the rest of an answer. Its tokens and its time count, but the request is counted where the answer began.
+    pub fn mark_as_rest(&mut self) {
+        self.is_rest = true;
+    }
+
     /// `answered` is called with the time and the tokens of the answer, when that has ended.
     pub fn on_answer(&mut self, answered: impl FnOnce(Duration, AnswerTokens) + Send + 'static) {
         self.watcher = Some(Watcher(Box::new(answered)));
@@ -295,7 +302,7 @@ impl Drop for ModelUse {
         *active = active.saturating_sub(1);
         if let Some(tokens) = self.answered {
             row.add(&Row {
-                requests: 1,
+                requests: u64::from(!self.is_rest),
                 prompt_tokens: tokens.prompt,
                 completion_tokens: tokens.completion,
                 time,

@@ -78,7 +78,7 @@ fn spreadsheet(usage: &UsageList) -> String {
     ];
     let mut lines = vec![names.map(str::to_owned)];
     for node in &usage.nodes {
-        for row in node.rows.iter().filter(|row| row.requests > 0) {
+        for row in node.rows.iter().filter(|row| row.has_use()) {
             let date = match row.month {
                 true => row.day.get(..7).unwrap_or(&row.day),
                 false => &row.day,

@@ -3,7 +3,7 @@
 use super::UsageTable;
 use super::last_days::LastDays;
 use super::periods::{Key, Periods, Row};
-use astromesh_core::api::NodeUsage;
+use astromesh_core::api::{NodeUsage, UsageRow};
 use astromesh_core::deletion::tombstones::Tombstones;
 use astromesh_core::storage::{NodeFolder, State, StateFile};
 use jiff::Timestamp;
@@ -135,7 +135,7 @@ impl UsageTable {
             let usage = rows.list(rows.months.in_order(), rows.days.in_order());
             (usage, rows.last_days.save(), rows.deleted.clone())
         };
-        usage.rows.retain(|row| row.requests > 0);
+        usage.rows.retain(UsageRow::has_use);
         for row in &mut usage.rows {
             (row.running, row.queued) = (0, 0);
         }

@@ -22,6 +22,11 @@ pub(super) struct Row {
 }
 
 impl Row {
+    /// Whether a server has answered a request of the row, or only the rest of one.
+    pub(super) fn has_use(&self) -> bool {
+        self.requests > 0 || !self.time.is_zero()
+    }
+
     /// Adds the answered requests of another row.
     pub(super) fn add(&mut self, other: &Self) {
         let add = |own: &mut u64, more| *own = own.saturating_add(more);
@@ -108,7 +113,7 @@ impl Periods {
     pub(super) fn rename(&mut self, from: &ClientName, to: &ClientName) {
         let rows = self.rows.extract_if(.., |(_, client, _), _| client == from);
         for ((day, client, model), row) in rows.collect::<Vec<_>>() {
-            if row.requests > 0 {
+            if row.has_use() {
                 self.row((day, to.clone(), Arc::clone(&model))).add(&row);
             }
             if row.running > 0 || row.queued > 0 {
