@@ -13,7 +13,7 @@ use astromesh_core::json_object::{JsonObject, raw};
 use astromesh_core::model_api::ModelApi;
 use astromesh_core::model_api::answer_outcome::AnswerOutcome;
 use astromesh_core::model_api::batch_file::BodyFields;
-use astromesh_core::model_api::server_error;
+use astromesh_core::model_api::server_error::{self, ServerError};
 use astromesh_core::text::excerpt;
 use astromesh_core::text::text_file::plain_json;
 use astromesh_models::{StreamError, WholeAnswer};
@@ -281,9 +281,18 @@ impl Attempts<'_> {
             (Verdict::Final, Err(reason)) if head.status.is_success() => {
                 (Verdict::Failed, Err(reason))
             }
+            // Nobody waits for it, so it has time until the account has credit again.
+            (Verdict::Final, Ok(body)) if lacks_credit(head.status, &body) => {
+                (Verdict::Delayed, Ok((status, body)))
+            }
             (verdict, body) => (verdict, body.map(|body| (status, body))),
         }
     }
+}
+
+fn lacks_credit(status: StatusCode, body: &RawValue) -> bool {
+    status.is_client_error()
+        && ServerError::of_response(status, body.get().as_bytes()).lacks_credit()
 }
 
 /// Whether the answer has an object for each alternative of each token.

@@ -1,6 +1,6 @@
 //! What each known error of a server is about.
 
-use astromesh_core::model_api::server_error::{RequestFacts, ServerError};
+use astromesh_core::model_api::server_error::{ErrorSubject, RequestFacts, ServerError};
 use hyper::StatusCode;
 use lab::servers::known_errors::KnownError;
 use serde_json::Value;
@@ -22,6 +22,27 @@ fn each_response_has_the_subject_of_its_row() {
         };
         let subject = error.subject_for(request);
         assert_eq!(format!("{subject:?}"), known.subject, "{known:?}");
+    }
+}
+
+#[test]
+fn a_refusal_of_a_request_with_tools_is_final_unless_it_names_an_ability() {
+    let request = RequestFacts {
+        model: "m",
+        needs_ability: true,
+        ..RequestFacts::default()
+    };
+    for (words, subject) in [
+        ("prohibited content", ErrorSubject::Request),
+        ("inappropriate content", ErrorSubject::Request),
+        ("top_p must be in", ErrorSubject::Request),
+        ("--enable-auto-tool-choice", ErrorSubject::Ability),
+        ("unsupported content[].type", ErrorSubject::Ability),
+    ] {
+        let known = KnownError::with(words);
+        let status = StatusCode::from_u16(known.status).unwrap();
+        let error = ServerError::of_response(status, known.body.as_bytes());
+        assert_eq!(error.subject_for(request), subject, "{known:?}");
     }
 }
 

@@ -77,6 +77,8 @@ async fn read_error(response: Response) -> RunError {
 fn rejection(error: &ServerError, message: String) -> Option<ModelRejection> {
     match (error.status.as_u16(), error.subject()) {
         (_, ErrorSubject::Blocked) => Some(ModelRejection::Blocked),
+        // No other request would help.
+        (_, ErrorSubject::Account) => None,
         (413, _) | (_, ErrorSubject::Size(Excess::Prompt)) => Some(ModelRejection::TooLong),
         (429, _) => None,
         _ if error.mentions_length() => Some(ModelRejection::PerhapsTooLong),

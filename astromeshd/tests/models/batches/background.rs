@@ -9,13 +9,14 @@ use astromesh_core::http::{Client, full};
 use astromesh_core::model_api::ModelApi;
 use astromeshd::Daemon;
 use hyper::{Method, Request};
+use lab::servers::known_errors::KnownError;
 use lab::servers::known_text::Refusal;
 use lab::servers::scripted::{MockServer, call_response, reply, reply_json};
 use maia::tokio::Tls;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 impl Mesh {
     /// A mesh whose agent `ana` is the server `model`. `more` are further lines of its file.
@@ -168,6 +169,33 @@ async fn a_stream_of_a_drained_node_comes_from_the_node_that_runs_it() {
     );
     desk.kill().await;
     pi.kill().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_background_response_waits_for_credit() {
+    const EMPTY: Duration = Duration::from_secs(20);
+    for words in [
+        "Insufficient Balance",
+        "credit balance is too low",
+        "Key limit exceeded",
+    ] {
+        let (error, end) = (KnownError::with(words), Instant::now() + EMPTY);
+        let done = json!({"id": "r", "object": "response", "status": "completed", "output": []});
+        let model = MockServer::new(move |_, _| match Instant::now() < end {
+            true => reply(error.status, "application/json", error.body),
+            false => reply_json(200, &done),
+        });
+        let (mesh, home) = (Mesh::new(model.await), TempDir::new().unwrap());
+        let node = mesh.start("desk", &home, &[]).await;
+        let body = r#"{"model": "m", "input": "hi", "background": true}"#;
+        let begun = post_with(&node.url(), "/v1/responses", body, mesh.headers("ana")).await;
+        sleep(4 * EMPTY).await;
+        let state = mesh
+            .end_of(&node, &format!("/v1/responses/{}", id_in(&begun)))
+            .await;
+        assert_eq!(state["status"], "completed", "{words}: {state}");
+        node.kill().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

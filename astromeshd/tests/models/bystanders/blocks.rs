@@ -56,13 +56,22 @@ async fn no_second_server_confirms_a_series_of_blocks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_with_tools_is_answered_after_any_other_400() {
+async fn a_request_with_tools_is_answered_after_a_400_that_names_an_ability() {
+    const FINAL: [&str; 5] = [
+        "Failed to parse messages",
+        "top_p must be",
+        "Unknown parameter",
+        "This text was flagged",
+        "prohibited content",
+    ];
     with_trusted_tls(async |tls| {
         let scene = Scene::start(Layout::Fallback, tls).await;
         for error in KnownError::all().filter(|it| it.subject == "Request" && it.status == 400) {
             scene.own.set_trouble(Place::Status.steps(error).unwrap());
             let got = ask_many(&scene.nodes[0], UNLUCKY, Form::Tools, 2).await;
-            assert_eq!(got, ["paid"; 2], "{error:?}");
+            let is_final = FINAL.iter().any(|words| error.body.contains(words));
+            let expected = if is_final { error.body } else { "paid" };
+            assert_eq!(got, [expected; 2], "{error:?}");
         }
     })
     .await;

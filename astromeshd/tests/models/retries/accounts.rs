@@ -1,14 +1,21 @@
 //! An account without credit, or at its rate limit.
 
 use super::{Fleet, GOOD, LAYOUTS, WHOLE, question, runs};
-use crate::support::CHAT;
+use crate::support::{CHAT, TestNode, run_in_session};
 use lab::servers::known_errors::KnownError;
 use lab::servers::raw::{Step, answer, answer_with, chunks, part, stream};
+use lab::servers::scripted::{MockServer, reply, text_response};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const NO_CREDIT: [&str; 2] = ["Insufficient Balance", "credit balance is too low"];
+const NO_CREDIT: [&str; 5] = [
+    "Insufficient Balance",
+    "credit balance is too low",
+    "API usage limits",
+    "Key limit exceeded",
+    "no credits left",
+];
 
 fn rate_limit(seconds: u32) -> Step {
     let head = format!("retry-after: {seconds}\r\n");
@@ -38,6 +45,27 @@ async fn the_client_gets_the_error_of_an_empty_account_unless_another_server_may
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_does_not_blame_its_session_for_an_empty_account() {
+    let error = KnownError::with("credit balance is too low");
+    let model = MockServer::new(move |request, _| match request.body.contains("second") {
+        true => reply(error.status, "application/json", error.body),
+        false => text_response("yes"),
+    });
+    let model = model.await;
+    let node = TestNode::new("desk").model_server(&model);
+    let node = node
+        .agent("ana", "model: {primary: {model: m}}")
+        .start()
+        .await;
+    assert_eq!(run_in_session(&node, "ana", "a", "first").await.status, 200);
+    let detail = run_in_session(&node, "ana", "a", "second").await.detail();
+    assert!(
+        detail.contains("credit") && !detail.contains("new session"),
+        "{detail}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -111,6 +111,9 @@ rows! {
     // It has run nothing. A refusal of a request with tools may mean that only this server lacks that ability.
     #[ignore = "slow"]
     an_invalid_request: error(400, "bad role"), ["bad role"; 2]
+        => ["1: 400"; 3];
+    #[ignore = "slow"]
+    a_refused_ability: error(400, "does not support tools"), ["support tools"; 2]
         => ["1: 400", "1: 400", "5: 400"];
     #[ignore = "slow"]
     a_refused_size: error(400, "maximum context length is 8"), ["context length"; 2]
@@ -141,7 +144,7 @@ rows! {
         => ["5: 400"; 3];
     #[ignore = "slow"]
     a_refusal_that_quotes_such_words: error(400, "bad input: failed to load model"), ["bad input"; 2]
-        => ["1: 400", "1: 400", "5: 400"];
+        => ["1: 400"; 3];
 }
 
 #[tokio::test(start_paused = true)]
