@@ -11,7 +11,7 @@ mod format;
 use crate::app::App;
 use astromesh_core::clock;
 use astromesh_models::LastNames;
-use astromesh_router::LastList;
+use astromesh_router::{LastList, Need};
 use file::State;
 use format::{MeshIdentity, Stored, StoredMember, StoredProvider, end_of_hour, start_of_day};
 use std::sync::Arc;
@@ -50,7 +50,10 @@ pub(crate) async fn keep(app: Arc<App>) {
         }
         if app.models.providers().takes_any_name() {
             // Also without clients, this node must know which names belong to other nodes.
-            app.router.inventory.need();
+            match app.mesh {
+                Some(_) => app.router.inventory.need(),
+                None => app.router.queries.request_servers(Need::Routing),
+            }
         }
         store(&app);
         app.context.node.ticker.tick(INTERVAL).await;

@@ -421,7 +421,7 @@ async fn a_llama_cpp_takes_any_name_unless_its_static_peer_has_another_model() {
             ("no server", vec![&none], 200),
             ("a replica", vec![&llama], 200),
             ("a replica that loads", vec![&llama, &off], 200),
-            ("a replica that has not loaded yet", vec![&off], 200),
+            ("a server that has never listed its models", vec![&off], 503),
             ("a model that is gone", vec![&other, &none], 200),
             ("a model that is off", vec![&other, &off], 503),
         ] {

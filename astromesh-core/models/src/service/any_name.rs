@@ -32,8 +32,11 @@ impl Models {
             has_other_model(llama, servers, &node.stopped_servers)
         };
         let Some(mesh) = &self.context.mesh else {
-            let mut peers = others.lists();
-            return (peers.any(|(_, peer, _)| has_other(peer))).then(|| ADVICE.to_owned());
+            // A peer may have any model until it has sent a complete list.
+            let is_unknown = |it: &ModelServer| it.incomplete && it.last_models.is_empty();
+            let lists = others.lists().map(|(_, peer, _)| peer);
+            let same = lists.filter(|peer| !has_other(peer) && !peer.models.iter().any(is_unknown));
+            return (same.count() < self.context.settings.peers.len()).then(|| ADVICE.to_owned());
         };
         let view = mesh.view();
         let is_present = |member: &Member| !matches!(member.status, Status::Dead | Status::Left);
