@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeSet;
 
 /// What the name of an agent begins with, where it is listed or called as a model.
@@ -89,16 +90,34 @@ impl Model {
     /// The most tokens of a conversation, if its server says it.
     pub fn window(&self) -> Option<u64> {
         // llama.cpp has it among its other numbers.
-        let own = ["max_model_len", "context_length", "max_context_length"];
+        let own = [
+            "max_model_len",
+            "context_length",
+            "context_window",
+            "max_context_length",
+        ];
         let own = own.iter().find_map(|name| self.more.get(*name)?.as_u64());
         own.or_else(|| self.more.get("meta")?.get("n_ctx")?.as_u64())
     }
 }
 
 impl ModelList {
-    /// Makes a list of these models, in the order of their ids. If two have the same id, the first is used.
+    /// Makes a list of these models, in the order of their ids. Of several with one id, it has that with the largest context window,
+    /// because long prompts go there. The order of `data` does not matter, so all nodes list the same.
     pub fn of(mut data: Vec<Model>) -> Self {
-        data.sort_by(|a, b| a.id.cmp(&b.id));
+        let told = |model: &Model| Reverse((model.window(), model.more.len()));
+        let text = |model: &Model| serde_json::to_string(model).ok();
+        data.sort_by(|a, b| {
+            (a.id.cmp(&b.id))
+                .then_with(|| told(a).cmp(&told(b)))
+                .then_with(|| {
+                    if a == b {
+                        Ordering::Equal
+                    } else {
+                        text(a).cmp(&text(b))
+                    }
+                })
+        });
         data.dedup_by(|a, b| a.id == b.id);
         let mut list = Self {
             object: "list".to_owned(),

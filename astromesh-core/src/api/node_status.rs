@@ -85,6 +85,9 @@ pub struct ProviderStatus {
     pub models: usize,
     /// The error of the last request to it, if that failed.
     pub trouble: Option<String>,
+    /// Whether that failure is over, and the provider gets requests again. Absent if it is not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trouble_is_past: bool,
     /// How many requests it gets at once, if neither the settings nor the server says it, and several clients use it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assumed_parallel: Option<usize>,

@@ -143,6 +143,11 @@ pub fn is_public(address: IpAddr) -> bool {
     !NETWORKS.iter().any(|network| network.contains(&address))
 }
 
+/// Whether `address` is in 198.18.0.0/15, from which VPN clients such as Clash and Surge give an address to each name.
+pub fn is_fake_address(address: IpAddr) -> bool {
+    matches!(address.to_canonical(), IpAddr::V4(v4) if matches!(v4.octets(), [198, 18 | 19, ..]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -316,8 +316,9 @@ impl Service<Uri> for ServerConnector {
 impl ConnectError {
     /// Converts the error of a [`ServerConnector`] with the timeout `after`.
     pub(super) fn new(server: String, after: Duration, error: &(dyn Error + 'static)) -> Self {
-        if causes(error).any(|cause| cause.is::<ForbiddenAddress>()) {
-            return Self::forbidden(server);
+        if let Some(ForbiddenAddress(ip)) = causes(error).find_map(|cause| cause.downcast_ref()) {
+            let reason = format!("its address may not be called ({ip})");
+            return Self::Forbidden { server, reason };
         }
         if let Some(LookupError(source)) = causes(error).find_map(|cause| cause.downcast_ref()) {
             let source = copy(source);

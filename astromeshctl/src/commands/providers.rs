@@ -51,6 +51,10 @@ pub(super) async fn run(_: &Options, context: &Context) -> CommandResult {
 
 fn row(provider: &ProviderStatus) -> TableRow {
     let (status, style) = match &provider.trouble {
+        Some(trouble) if provider.trouble_is_past => (
+            format!("ok; its last request failed: {}", one_line(trouble)),
+            PLAIN,
+        ),
         Some(trouble) => (format!("failing: {}", one_line(trouble)), ERROR),
         None => ("ok".to_owned(), PLAIN),
     };

@@ -8,6 +8,7 @@ use astromesh_core::http::allowed_hosts::AllowList;
 use astromesh_core::http::outbound::OutboundClient;
 use astromesh_core::http::unforwarded_fields::strip_hop_by_hop;
 use astromesh_core::http::{Body, chain, full};
+use astromesh_core::http::{ConnectError, HttpError};
 use hyper::Request;
 use hyper::header::{
     ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, HeaderMap, HeaderName,
@@ -50,7 +51,15 @@ pub(crate) async fn send(
     let mut request = request(arguments)?;
     context.write(request.headers_mut());
     let response = context.send(client, request).await;
-    let response = response.map_err(|error| chain(&error))?;
+    let response = response.map_err(|error| match error {
+        HttpError::NotSent(ConnectError::Forbidden { .. }) => {
+            format!(
+                "{}; only `allow` in the agent file permits it",
+                chain(&error)
+            )
+        }
+        _ => chain(&error),
+    })?;
     let status = response.status().as_u16();
     let headers = RESPONSE_FIELDS.iter().filter_map(|name| {
         let value = String::from_utf8_lossy(response.headers().get(name)?.as_bytes());

@@ -4,8 +4,8 @@
 //! other nodes, whose servers are unknown.
 
 use crate::formats::request::Wanted;
+use crate::server::catalog::model_list::product;
 use astromesh_core::api::{MATCH_HEADER, Model, ModelServer};
-use astromesh_core::model_api::model_servers::Product;
 use hyper::header::{HeaderMap, HeaderValue};
 
 /// The name of the provider, and of its model.
@@ -103,8 +103,7 @@ pub(crate) fn has_prefix(server: &ModelServer, name: &str) -> bool {
 
 /// Whether `server` would answer for any name with its own model.
 pub(crate) fn takes_any_name(server: &ModelServer) -> bool {
-    let takes_any = |model: &Model| Product::of_owner(&model.owned_by).takes_any_name;
-    server.models.iter().any(takes_any)
+    product(&server.models).takes_any_name
 }
 
 /// OpenRouter and Hugging Face take variants that they do not list, such as `VENDOR/NAME:nitro`. Without a vendor, the colon begins a tag:

@@ -27,7 +27,9 @@ impl Provider {
         let is_batch = many_texts && self.endpoint.is_private.get() == Some(&true);
         // These take milliseconds, beside the others.
         let is_short = api.row().work != Work::Generation;
-        if is_short && !is_batch {
+        let is_remote =
+            || self.catalog.queue() == Queue::ForEachModel && self.catalog.is_remote(model);
+        if is_short && !is_batch || is_remote() {
             return None;
         }
         Some((self.slots).places(

@@ -33,13 +33,15 @@ impl Provider {
 
     /// The state of the provider, for `/v1/system/status`.
     pub(crate) fn status(&self) -> ProviderStatus {
+        let trouble = self.trouble(false);
         ProviderStatus {
             name: self.name().to_owned(),
             kind: self.endpoint.settings.kind.as_str().to_owned(),
             url: self.endpoint.settings.base_url.clone(),
             found_on_port: self.endpoint.settings.found_on_port,
             models: self.catalog.server.load().models.len(),
-            trouble: self.trouble(false),
+            trouble_is_past: trouble.is_some() && self.trouble(true).is_none(),
+            trouble,
             assumed_parallel: self.slots.assumed(self.catalog.queue()),
             requests: self.counters.snapshot(),
         }

@@ -145,6 +145,13 @@ impl Catalog {
         }
     }
 
+    /// Whether the server passes the requests for a model on to another one, as Ollama does to its cloud.
+    pub(crate) fn is_remote(&self, model: &str) -> bool {
+        let server = self.server.load();
+        names::find_same(&server.models, model)
+            .is_some_and(|it| it.more.contains_key("remote_host"))
+    }
+
     /// The APIs by which the server continues an answer, if it gets the text so far as the last message of the model.
     fn continues(&self, models: &[Model]) -> impl Iterator<Item = ModelApi> {
         use ModelApi::{ChatCompletions, Completions, Messages, Responses};
@@ -203,13 +210,19 @@ impl Catalog {
         let patterns = self.endpoint.settings.models.iter();
         let names = patterns.filter(|pattern| !pattern.ends_with('*'));
         let names = names.chain(self.endpoint.settings.aliases.keys());
-        let mut models: Vec<_> = names
-            .map(|id| model_list::model(id, None, self.endpoint.name(), None))
-            .collect();
+        let (listed, _) = self.known_models.models();
+        let with_limits = |id: &String| {
+            let all = listed.as_deref().map_or(&[][..], Vec::as_slice);
+            let entry = names::find_same(all, self.endpoint.own_name(id));
+            Model {
+                more: entry.map_or_default(|entry| published_fields::limits(&entry.more)),
+                ..model_list::model(id, None, self.endpoint.name(), None)
+            }
+        };
+        let mut models: Vec<_> = names.map(with_limits).collect();
         if !self.endpoint.settings.models.is_empty() {
             return (models, true);
         }
-        let (listed, _) = self.known_models.models();
         models.extend(listed.iter().flat_map(|models| &***models).cloned());
         (models, listed.is_some())
     }

@@ -21,7 +21,7 @@ use crate::server::endpoint::header_allowlist::{request_headers, response_header
 use crate::server::endpoint::loop_mark::LoopMark;
 use crate::server::endpoint::no_answer::{NoAnswer, NoAnswerKind, ServerReply};
 use astromesh_core::config::settings::{self, ProviderKind};
-use astromesh_core::http::allowed_hosts::is_public;
+use astromesh_core::http::allowed_hosts::{is_fake_address, is_public};
 use astromesh_core::http::outbound::Destination;
 use astromesh_core::http::response::{Response, disable_buffering, is_event_stream};
 use astromesh_core::http::{Body, SplicedBytes, read_bounded};
@@ -36,6 +36,7 @@ use hyper::http::response::Parts;
 use hyper::{Request, StatusCode, Uri};
 use secrecy::ExposeSecret;
 use std::borrow::Cow;
+use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::net::lookup_host;
@@ -125,7 +126,7 @@ impl Endpoint {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         match timeout(CHECK_TIMEOUT, lookup_host((host, 0))).await {
             Ok(Ok(mut addresses)) => {
-                let is_private = addresses.all(|address| !is_public(address.ip()));
+                let is_private = addresses.all(|it| !is_service(host, it.ip(), self.uses_tls()));
                 *self.is_private.get_or_init(|| is_private)
             }
             // The name of a local server may not exist before the server.
@@ -285,6 +286,11 @@ impl Endpoint {
     /// Why a response with this status is the fault of the provider or of this node's settings.
     pub(crate) fn describe_error(&self, status: StatusCode, message: &str) -> String {
         match status.as_u16() {
+            401 if self.settings.key.is_none() && self.settings.kind == ProviderKind::Ollama => {
+                format!(
+                    "wants a key, or for a model in its cloud the command ollama signin ({status})"
+                )
+            }
             401 | 403 if self.settings.key.is_none() => {
                 format!("wants a key, and this node has none for it ({status})")
             }
@@ -301,5 +307,32 @@ impl Endpoint {
     pub(crate) async fn error_body(&self, body: Body) -> Option<Bytes> {
         let body = read_bounded(body, MAX_ERROR_BYTES).await.ok()?;
         Some(self.secrets.remove(body))
+    }
+}
+
+/// Whether the server `host`, which has this `address`, is a public service.
+fn is_service(host: &str, address: IpAddr, uses_tls: bool) -> bool {
+    // A VPN client gives each name a fake address, so only the scheme tells a service from a server at home.
+    let is_name = || host.parse::<IpAddr>().is_err();
+    is_public(address) || uses_tls && is_fake_address(address) && is_name()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_with_https_is_a_service_also_behind_a_vpn_client() {
+        for (host, address, uses_tls, expected) in [
+            ("api.example.com", "11.0.0.5", false, true),
+            ("api.example.com", "198.18.0.5", true, true),
+            ("api.example.com", "198.19.255.5", true, true),
+            ("gpu.example.com", "198.18.0.5", false, false),
+            ("gpu.example.com", "10.0.0.5", true, false),
+            ("198.18.0.5", "198.18.0.5", true, false),
+        ] {
+            let found = is_service(host, address.parse().expect("an address"), uses_tls);
+            assert_eq!(found, expected, "{host} at {address}");
+        }
     }
 }

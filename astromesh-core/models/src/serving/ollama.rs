@@ -90,8 +90,10 @@ fn entry(model: &Model, loaded: Option<&Map<String, Value>>) -> Value {
         "name": model.id, "model": model.id, "modified_at": model.created_at, "size": model.size.unwrap_or_default(),
         "digest": digest, "details": details,
     });
-    if let Some(capabilities) = model.more.get("capabilities") {
-        entry["capabilities"] = capabilities.clone();
+    for field in ["capabilities", "remote_host", "remote_model"] {
+        if let Some(value) = model.more.get(field) {
+            entry[field] = value.clone();
+        }
     }
     for (field, said) in loaded.into_iter().flatten() {
         if !matches!(field.as_str(), "name" | "model" | "digest") {

@@ -293,7 +293,12 @@ impl LastAnswers {
             request.may_last(entry.and_then(|(_, entry)| window_of(entry)))
         });
         for (name, entry) in loaded {
-            if let Some(window) = window_of(entry)
+            // For MLX, Ollama shows a recommended window, and cuts no chat. (`mlxrunner/client.go` and `server/routes.go`)
+            let window = match entry.get("runner").and_then(Value::as_str) {
+                Some("mlx") => own_length(entry).or_else(|| own_length(find(&self.models, name)?)),
+                _ => window_of(entry),
+            };
+            if let Some(window) = window
                 && !self.num_ctx_sent.contains_key(&names::key(name))
             {
                 self.default_windows.insert(name.clone(), window);
@@ -310,6 +315,11 @@ impl LastAnswers {
 fn window_of(model: &Map<String, Value>) -> Option<u64> {
     let window = model.get("context_length")?.as_u64()?;
     (window > 0).then_some(window)
+}
+
+/// The longest context for which a model was trained.
+fn own_length(model: &Map<String, Value>) -> Option<u64> {
+    window_of(model.get("details")?.as_object()?)
 }
 
 fn expires_later(model: &Map<String, Value>) -> bool {

@@ -3,26 +3,42 @@
 
 use serde_json::{Map, Value};
 
-/// What clients read of a model in the lists of vLLM, SGLang, llama.cpp, LM Studio, OpenRouter, LiteLLM, Anthropic and Ollama: its names, its
-/// window, and what it can do.
+/// What clients read of a model in the lists of vLLM, SGLang, llama.cpp, LM Studio, llama-swap, OpenRouter, Groq, LiteLLM, Anthropic and
+/// Ollama: its names, its limits, what it can do, and where it runs.
 const LISTED: &[Field] = &[
     Field::Name("parent"),
     Field::Names("aliases"),
     Field::Names("tags"),
     Field::Names("capabilities"),
     Field::Flags("capabilities", &[]),
-    Field::Number("max_model_len"),
-    Field::Number("context_length"),
-    Field::Number("max_context_length"),
-    Field::Number("max_input_tokens"),
-    Field::Number("max_output_tokens"),
-    Field::Number("max_tokens"),
+    Field::Name("remote_host"),
+    Field::Name("remote_model"),
+    Field::Flags("reasoning", REASONING),
     Field::Names("supported_parameters"),
     Field::Object("architecture", ARCHITECTURE),
     Field::Flags("meta", META),
     Field::Name("status"),
     Field::Object("status", STATUS),
     Field::Object("details", DETAILS),
+];
+
+/// The limits of a model, in tokens.
+const LIMITS: &[Field] = &[
+    Field::Number("max_model_len"),
+    Field::Number("context_length"),
+    Field::Number("context_window"),
+    Field::Number("max_context_length"),
+    Field::Number("max_input_tokens"),
+    Field::Number("max_output_tokens"),
+    Field::Number("max_completion_tokens"),
+    Field::Number("max_tokens"),
+    Field::Flags("top_provider", &[]),
+    Field::Flags("per_request_limits", &[]),
+];
+
+const REASONING: &[Field] = &[
+    Field::Names("supported_efforts"),
+    Field::Name("default_effort"),
 ];
 
 /// What Ollama says of a model in its memory.
@@ -89,11 +105,17 @@ enum Field {
 /// The published fields of an entry in a list of models.
 pub(crate) fn of_listed(entry: &Map<String, Value>) -> Map<String, Value> {
     let mut fields = select(entry, LISTED);
+    fields.extend(limits(entry));
     fields.retain(|_, value| !value.is_null());
     fields
 }
 
-/// The same for an entry in the list of the models in memory.
+/// Only the limits of such an entry.
+pub(crate) fn limits(entry: &Map<String, Value>) -> Map<String, Value> {
+    select(entry, LIMITS)
+}
+
+/// The published fields of an entry in the list of the models in memory.
 pub(crate) fn of_loaded(entry: &Map<String, Value>) -> Map<String, Value> {
     select(entry, LOADED)
 }
