@@ -215,11 +215,10 @@ impl Providers {
         if may_fail_again {
             rank.availability = Availability::CircuitOpen;
         }
-        // The context window only orders servers that are otherwise equal.
-        server.preference = 2 * order::among_servers(&rank);
-        if self.prefers_other_window(request, wanted, worst, &rank) {
-            server.preference += 1;
+        if self.would_cut(request, wanted, worst, &rank) {
+            return false;
         }
+        server.preference = order::among_servers(&rank);
         if is_away || self.servers.lacks_conversation(request, server) {
             server.preference += WITHOUT_CONVERSATION;
         }
@@ -236,23 +235,34 @@ impl Providers {
         Some(rank)
     }
 
-    /// Whether other servers come before one with this `rank` because of their context windows.
-    fn prefers_other_window(
+    /// Whether a server with this `rank` would cut a prompt that another one holds.
+    fn would_cut(
         &self,
         request: &ModelRequest,
         wanted: &Wanted,
         worst: NameMatch,
         rank: &ServerRank,
     ) -> bool {
-        let others = || {
-            let ready = self.ready(wanted, worst);
-            let answering =
-                ready.filter(|(other, _)| !other.health.record.read(|it| it.is_abandoned()));
-            let ranks = answering.map(|(_, other)| other);
-            let equals = ranks.filter(|other| other.is_fallback == rank.is_fallback);
-            equals.collect()
-        };
-        context_window::comes_later(rank, request, others)
+        let holds = |(_, tokens)| context_window::holds(tokens, request);
+        context_window::is_too_small(rank, request) && self.windows(wanted, worst).any(holds)
+    }
+
+    /// The own servers for a request whose context windows are known, each with its window in tokens.
+    pub(crate) fn windows(
+        &self,
+        wanted: &Wanted,
+        worst: NameMatch,
+    ) -> impl Iterator<Item = (ServerRank, u64)> {
+        self.ranked(wanted, worst).filter_map(|(provider, rank)| {
+            let server = provider.catalog.server.load();
+            let tokens = context_window::of_own_server(&server, &rank, &wanted.model)?;
+            Some((rank, tokens))
+        })
+    }
+
+    /// Whether one of the providers may be a paid service.
+    pub(crate) fn may_cost(&self) -> bool {
+        self.providers.iter().any(|it| it.endpoint.uses_tls())
     }
 
     /// Paid services and local servers do not share the work. The kind of the first provider in the file gets it.
@@ -290,20 +300,12 @@ impl Providers {
     /// Whether a paid service comes after `provider` for the model of a request. It may get other clients' requests, also if it cannot
     /// get this one.
     fn has_paid_fallback(&self, provider: &Provider, wanted: &Wanted, worst: NameMatch) -> bool {
-        let is_paid = |it: &Arc<Provider>| it.endpoint.uses_tls();
-        if provider.endpoint.uses_tls() || !self.providers.iter().any(is_paid) {
+        if provider.endpoint.uses_tls() || !self.may_cost() {
             return false;
         }
         let chat = Wanted::chat(&wanted.model);
         self.ranked(&chat, worst)
             .any(|(_, rank)| rank.is_paid_fallback())
-    }
-
-    /// Whether clients keep leaving the server that has the largest context window for a request.
-    pub(crate) fn is_largest_abandoned(&self, wanted: &Wanted) -> bool {
-        let servers = self.ranked(wanted, NameMatch::Variant);
-        let largest = servers.max_by_key(|(_, rank)| rank.default_window);
-        largest.is_some_and(|(provider, _)| provider.health.record.read(|it| it.is_abandoned()))
     }
 
     /// Tells each provider how such a request has ended elsewhere. That concerns those which have failed it.

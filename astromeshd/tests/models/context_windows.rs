@@ -312,38 +312,52 @@ async fn an_idle_node_does_not_occupy_a_proxy_that_serves_one_connection_at_a_ti
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn the_small_window_answers_when_the_large_one_fails() {
+async fn a_long_chat_fails_with_the_large_window_and_moves_only_when_its_machine_is_off() {
     for layout in LAYOUTS {
         let small = Ollama::start("small", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
-        let nodes = mesh(layout, &[&small, &large]).await;
+        let mut nodes = mesh(layout, &[&small, &large]).await;
         large.fails.store(true, Ordering::Relaxed);
-        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
-        assert_eq!(servers, ["small"], "{layout:?}");
+        let machine = nodes.last().unwrap().name().to_owned();
+        for _ in 0..3 {
+            let answer = post(&nodes[0], CHAT, &chat(5_000).to_string()).await;
+            let body = String::from_utf8_lossy(&answer.body);
+            assert_eq!(answer.status, 503, "{layout:?}: {body}");
+            assert!(
+                body.contains(&format!("{machine}/large")),
+                "{layout:?}: {body}"
+            );
+            sleep(Duration::from_secs(2)).await;
+        }
+        for tokens in [500, 33_000] {
+            let servers = answering(&nodes[0], CHAT, &chat(tokens)).await;
+            assert_eq!(servers, ["small"], "{tokens}, {layout:?}");
+        }
+        if matches!(layout, Layout::Gateway | Layout::OwnServer) {
+            nodes.pop().unwrap().stop().await;
+            sleep(REFRESH).await;
+            let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+            assert_eq!(servers, ["small"], "{layout:?}");
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn the_large_window_loses_its_place_while_clients_leave_it_without_an_answer() {
+async fn the_large_window_keeps_its_place_when_clients_leave_it_without_an_answer() {
     for layout in LAYOUTS {
-        for (departures, first, expected) in [(1, 0, "large"), (2, 0, "small"), (2, 1, "small")] {
-            let small = Ollama::start("small", SMALL).await;
-            let large = Ollama::start("large", LARGE).await;
-            let mut servers = [&small, &large];
-            servers.swap(0, first);
-            let nodes = mesh(layout, &servers).await;
-            for person in 0..departures {
-                let word = format!("hang {person}");
-                let endless = chat(5_000).to_string().replacen("the", &word, 1);
-                let answer = timeout(Duration::from_secs(15), post(&nodes[0], CHAT, &endless));
-                assert!(answer.await.is_err());
-                sleep(Duration::from_secs(1)).await;
-            }
-            let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
-            let last = servers.last().unwrap();
-            assert_eq!(last, expected, "{departures}, {first}, {layout:?}");
+        let small = Ollama::start("small", SMALL).await;
+        let large = Ollama::start("large", LARGE).await;
+        let nodes = mesh(layout, &[&small, &large]).await;
+        for person in 0..3 {
+            let word = format!("hang {person}");
+            let endless = chat(5_000).to_string().replacen("the", &word, 1);
+            let answer = timeout(Duration::from_secs(15), post(&nodes[0], CHAT, &endless));
+            assert!(answer.await.is_err());
+            sleep(Duration::from_secs(1)).await;
         }
+        let servers = answering(&nodes[0], CHAT, &chat(5_000)).await;
+        assert_eq!(servers, ["large"], "{layout:?}");
     }
 }
 
@@ -557,7 +571,7 @@ async fn answer_beside_an_endless_chat(node: &Daemon, layout: Layout) -> (String
 }
 
 #[tokio::test]
-async fn a_small_window_does_not_change_the_share_of_an_https_server() {
+async fn a_small_window_gets_no_long_chat_beside_an_https_server() {
     for is_fallback in [true, false] {
         let small = Ollama::start("small", SMALL).await;
         let large = Ollama::start("large", LARGE).await;
@@ -608,10 +622,9 @@ async fn a_small_window_does_not_change_the_share_of_an_https_server() {
         if is_fallback {
             assert_eq!(servers, ["large"]);
             large.fails.store(true, Ordering::Relaxed);
-            assert_eq!(answering(&gateway, CHAT, &chat(5_000)).await, ["small"]);
+            assert_eq!(answering(&gateway, CHAT, &chat(5_000)).await, ["paid"]);
         } else {
-            // It may as well be an own server. Each keeps its share.
-            assert_eq!(servers, ["large", "paid", "small"]);
+            assert_eq!(servers, ["large", "paid"]);
         }
     }
 }

@@ -204,6 +204,9 @@ async fn another_server_finishes_the_sentence() {
         let metrics = node.metrics().await;
         let is_counted = |line: &str| line.contains("\"continued\"") && line.ends_with(" 1");
         assert!(metrics.lines().any(is_counted), "{metrics}");
+        let usage = node.get_json("/v1/mesh/usage").await;
+        let row = &usage["nodes"][0]["rows"][0];
+        assert_eq!([&row["requests"], &row["prompt_tokens"]], [1, 12]);
     }
 }
 

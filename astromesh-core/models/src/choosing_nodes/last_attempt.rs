@@ -16,7 +16,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
-use astromesh_router::{Routed, SilentServer, can_take_over};
+use astromesh_router::{Routed, ServerName, can_take_over};
 use hyper::StatusCode;
 use maia::NodeId;
 use std::mem::replace;
@@ -25,14 +25,15 @@ use std::mem::replace;
 const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
 
 impl ModelCall {
-    /// Returns the result of the last attempt, or the `failure` if there is none.
+    /// Returns the result of the last attempt, or the `failure` if there is none. `may_pay` says whether this node chooses the fallback.
     pub(super) async fn try_last_attempt(
         &self,
         request: &ModelRequest,
         mut failure: Routed,
+        may_pay: bool,
     ) -> Routed {
         if self.ledger.may_use_fallback()
-            && !self.sender.origin.is_node()
+            && may_pay
             && let Some(provider) = self.best_fallback(request).await
         {
             self.release_slot(&mut failure, request).await;
@@ -54,7 +55,7 @@ impl ModelCall {
         &self,
         request: &ModelRequest,
         routed: &Routed,
-    ) -> Option<SilentServer> {
+    ) -> Option<ServerName> {
         // Any other response of a server is its answer, or its verdict on the request, such as the block of a guardrail.
         let has_no_verdict = routed.node.is_none() || routed.response.status().is_server_error();
         // The search for the rest of an answer comes back by itself.
@@ -67,7 +68,7 @@ impl ModelCall {
     /// Returns the result of the last attempt at this `server`, or the `failure` if that does not run the request.
     pub(super) async fn return_to(
         &self,
-        server: SilentServer,
+        server: ServerName,
         request: &ModelRequest,
         mut failure: Routed,
     ) -> Routed {
@@ -149,7 +150,7 @@ impl ModelCall {
     }
 
     /// Reads the body of a `failure` into memory. It holds a slot of its node, which the next attempt may need.
-    async fn release_slot(&self, failure: &mut Routed, request: &ModelRequest) {
+    pub(super) async fn release_slot(&self, failure: &mut Routed, request: &ModelRequest) {
         let body = replace(failure.response.body_mut(), empty());
         match read_bounded(body, MAX_FAILURE_BYTES).await {
             Ok(body) => *failure.response.body_mut() = full(body),
@@ -169,7 +170,7 @@ impl ModelCall {
 }
 
 /// How many nodes were tried for a response.
-fn attempts(response: &Response) -> u32 {
+pub(super) fn attempts(response: &Response) -> u32 {
     let count = response.headers().get(ATTEMPTS_HEADER);
     count
         .and_then(|count| count.to_str().ok()?.parse().ok())

@@ -18,6 +18,9 @@ use std::iter::once;
 /// An error names at most this many servers that have not got the request. Each node of a large mesh may have the same provider.
 const MAX_ADVISED_SERVERS: usize = 3;
 
+/// Services take names that they do not list, such as OpenRouter's presets and the cloud models of Ollama.
+const UNLISTED_ADVICE: &str = "for a name that a server takes and does not list, add a provider with its address and that name in `models`";
+
 impl ModelCall {
     /// Checks that a server in the mesh may have the model. Nothing is sent to that server.
     ///
@@ -105,6 +108,9 @@ impl Models {
         let known: Vec<&str> = names.iter().map(String::as_str).collect();
         let mut name_advice = self.name_advice(&request.wanted(), providers, |_| true);
         name_advice.extend(self.local_only_advice(providers));
+        if name_advice.is_empty() && known.iter().any(|name| *name != names::ECHO) {
+            name_advice.push(UNLISTED_ADVICE.to_owned());
+        }
         let (advice, known) = match self.advice_for_missing(request, providers) {
             // The name is right, so no other is suggested.
             Some(advice) => (vec![advice], &[][..]),

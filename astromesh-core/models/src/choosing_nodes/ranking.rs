@@ -1,11 +1,10 @@
 //! Ranks the nodes for a request to a model, and remembers how its attempts have ended.
 
 use crate::choosing_nodes::target::ModelTarget;
-use crate::choosing_servers::alternatives::{Except, Need};
 use crate::formats::request::Wanted;
 use crate::health::breaker::circuit::Availability;
 use crate::health::breaker::event::{Event, Fault};
-use crate::ranking::{NodeRank, ServerRank, context_window, order};
+use crate::ranking::{NodeRank, order};
 use crate::server::endpoint::error_response::retry_after;
 use astromesh_core::api::{PROVIDER_HEADER, SERVER_ERROR_HEADER};
 use astromesh_core::config::settings::Service;
@@ -37,18 +36,12 @@ impl Ranking for ModelTarget<'_> {
     }
 
     fn suits(&self, member: &mut Candidate<'_>) -> bool {
-        let rank = self.rank(member);
-        let Some(mut rank) = rank.filter(|rank| rank.best.name <= self.worst_name) else {
+        let Some(rank) = self.usable_rank(member) else {
             return false;
         };
-        if self.has_left(member.id()) {
-            rank.best.availability = Availability::CircuitOpen;
-        }
-        member.preference += order::among_nodes(
-            &rank.best,
-            || !self.request.was_refused && self.has_unpaid_node(),
-            || self.prefers_other_window(&rank),
-        );
+        member.preference += order::among_nodes(&rank.best, || {
+            !self.request.was_refused && self.has_own_server_beside(member.id())
+        });
         member.servers = rank.servers;
         member.slots = rank.slots.map(|slots| slots.count);
         (member.warm_up, member.swap) = (rank.best.warm_up, rank.best.swap);
@@ -65,6 +58,7 @@ impl Ranking for ModelTarget<'_> {
     }
 
     fn sent(&self, member: &NodeId) {
+        self.decide_on_fallback(member);
         self.observe(member, Event::Sent(&self.wanted));
         *self.open.lock() = Some((member.clone(), Instant::now()));
     }
@@ -80,6 +74,7 @@ impl Ranking for ModelTarget<'_> {
 
     fn record_rejection(&self, member: &NodeId, rejection: &Rejection) -> bool {
         *self.open.lock() = None;
+        self.rejected_by.lock().push(member.clone());
         let has_server_error = rejection.headers.contains_key(SERVER_ERROR_HEADER);
         let headers = &rejection.headers;
         let fault = match rejection.status {
@@ -128,55 +123,27 @@ impl ModelTarget<'_> {
         }
     }
 
+    /// The same with what has happened to this request before. `None` if the node must not get it.
+    pub(super) fn usable_rank(&self, node: &Candidate<'_>) -> Option<NodeRank> {
+        let mut rank = self.rank(node)?;
+        if rank.best.name > self.worst_name || self.would_cut(node.id(), &rank.best) {
+            return None;
+        }
+        let may_be_own_error =
+            rank.best.availability == Availability::Degraded && self.request.is_failover();
+        if may_be_own_error || self.has_left(node.id()) {
+            rank.best.availability = Availability::CircuitOpen;
+        }
+        Some(rank)
+    }
+
     /// Whether the client has left this node without an answer, and now tries again.
     fn has_left(&self, node: &NodeId) -> bool {
         let history = self.models.nodes.history(node);
         history.read(|it| it.has_left(&self.request, Instant::now()))
     }
 
-    /// Whether a healthy node is ready without a paid fallback.
-    fn has_unpaid_node(&self) -> bool {
-        let nodes = self.candidates();
-        let is_avoided =
-            |id: &NodeId| (nodes.iter()).any(|node| node.id() == id && self.is_avoided(&node));
-        let (except, need) = (Except::Nodes(&is_avoided), Need::Unpaid);
-        let alternatives = self.models.alternatives(self.is_local);
-        alternatives.any(&self.wanted, self.worst_name, except, need)
-    }
-
-    /// Whether other nodes come before one with this `rank` because of their context windows.
-    fn prefers_other_window(&self, rank: &NodeRank) -> bool {
-        // After a refusal, a paid fallback has no penalty, and would come before a small window.
-        if self.request.was_refused || !self.ranks.lock().has_default_window {
-            return false;
-        }
-        let others = || {
-            let nodes = self.candidates();
-            let answering = nodes
-                .iter()
-                .filter(|node| !self.is_avoided(node) && !self.is_abandoned(node));
-            let ranks = answering.filter_map(|node| Some(self.rank(&node)?.best));
-            let is_unpaid =
-                |rank: &ServerRank| rank.name <= self.worst_name && !rank.is_paid_fallback();
-            ranks
-                .filter(|rank| rank.is_ready() && is_unpaid(rank))
-                .collect()
-        };
-        context_window::comes_later(&rank.best, &self.request, others)
-    }
-
-    fn is_abandoned(&self, node: &Candidate<'_>) -> bool {
-        match node.is_local {
-            true => self.providers().is_largest_abandoned(&self.wanted),
-            false => self
-                .models
-                .nodes
-                .history(node.id())
-                .read(|it| it.is_abandoned()),
-        }
-    }
-
-    fn candidates(&self) -> Candidates {
+    pub(super) fn candidates(&self) -> Candidates {
         let replicas = self.models.context.loads.replicas(&self.request.kind());
         let nodes = self.models.router.network.nodes_with(Service::Inference);
         nodes.with_replicas(replicas)
@@ -184,7 +151,7 @@ impl ModelTarget<'_> {
 
     /// Whether the request comes to a node late, however ready its servers are. A penalty outranks health, so such a node is no reason to
     /// give others one. Otherwise suspect and ejected nodes would come before those.
-    fn is_avoided(&self, node: &Candidate<'_>) -> bool {
+    pub(super) fn is_avoided(&self, node: &Candidate<'_>) -> bool {
         let is_healthy = can_take_over(node)
             && !node.load.is_delayed()
             && matches!(node.health(), Health::Healthy | Health::HalfOpen);

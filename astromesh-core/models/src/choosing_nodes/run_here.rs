@@ -39,12 +39,24 @@ impl LocalRunner for ModelTarget<'_> {
         admission: Admission,
     ) -> Result<Response, NotRun> {
         let (models, start) = (self.models, Instant::now());
+        let here = &models.context.node.id;
+        if self.chooses_node {
+            // The router offers this node each request that no other one has run. The failure of the other node then says more.
+            if self.would_cut_here() {
+                let reason = "the context window of this node is too small".to_owned();
+                return Err(Rejection::new(StatusCode::NOT_FOUND, reason).into());
+            }
+            self.decide_on_fallback(here);
+        }
         let model = match self.request.model.as_str() {
             "" => "(default)",
             model => model,
         };
         let operation = self.request.operation();
         let mut model_use = models.usage.begin(self.client.clone(), model);
+        if self.request.continues.is_some() {
+            model_use.mark_as_rest();
+        }
         let name = || format!("{operation} {model}");
         let traces = models.context.traces.as_ref();
         let mut span = Span::start(traces, SpanKind::Client, request.headers_mut(), name);
@@ -66,8 +78,9 @@ impl LocalRunner for ModelTarget<'_> {
                 return Err(NotRun::Declined);
             }
             Err(NotRun::Rejected(rejection)) => {
+                self.rejected_by.lock().push(here.clone());
                 if rejection.headers.contains_key(SERVER_ERROR_HEADER) {
-                    self.record_server_error(&models.context.node.id);
+                    self.record_server_error(here);
                 }
                 self.describe_end(&mut span, rejection.status, &rejection.headers);
                 return Err(NotRun::Rejected(rejection));

@@ -39,6 +39,10 @@ pub(super) struct ModelTarget<'a> {
     pub(super) open: Mutex<Option<(NodeId, Instant)>>,
     /// The nodes whose servers have failed the request in a way for which the request may be the reason.
     pub(super) errors: Mutex<Vec<NodeId>>,
+    /// The nodes that have returned the request without an answer.
+    pub(super) rejected_by: Mutex<Vec<NodeId>>,
+    /// Whether this node chooses among the members of a mesh, and not another one that has forwarded the request.
+    pub(super) chooses_node: bool,
     pub(super) ledger: &'a RunLedger,
     pub(super) recorder: Option<&'a Recorder>,
     /// Whether the node that has forwarded the request wants its tokens in a trailer.

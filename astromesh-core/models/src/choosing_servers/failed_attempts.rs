@@ -47,6 +47,10 @@ impl FailedAttempts {
         self.all.push(attempt);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     fn with(&self, next: NextStep) -> impl Iterator<Item = &FailedAttempt> {
         self.all.iter().filter(move |attempt| attempt.next == next)
     }
@@ -122,7 +126,7 @@ impl FailedAttempts {
         }
     }
 
-    /// The error of the first provider, if each one has said that its account has too little credit. A retry would get the same. Other errors
+    /// The error of the first provider, if each one has said that its account may spend no more. A retry would get the same. Other errors
     /// of an account stay hidden, because the client would blame its own token.
     pub(crate) fn lack_of_credit(&self) -> Option<Rejection> {
         // A provider without the API says nothing about the request.

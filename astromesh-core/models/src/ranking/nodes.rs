@@ -36,8 +36,8 @@ pub(crate) struct NodeRanks {
     pub(crate) mixed: Arc<Vec<NodeId>>,
     /// Whether a server with the model has shown that its slots share one context.
     pub(crate) has_shared_context: bool,
-    /// Whether the context window of one of the nodes is known.
-    pub(crate) has_default_window: bool,
+    /// Whether one of the nodes has a fallback.
+    pub(crate) has_fallback: bool,
 }
 
 /// What is known of the other nodes.
@@ -83,8 +83,8 @@ impl NodeRanks {
             has_shared_context: servers.any(|server| {
                 server.shares_context && names::find(server, &wanted.model).is_some()
             }),
-            has_default_window: (by_node.values().flatten())
-                .any(|rank| rank.best.default_window.is_some()),
+            has_fallback: (others.lists().flat_map(|(_, node, _)| &node.models))
+                .any(|server| server.fallback),
             mixed: Arc::new(mixed.map(|(id, ..)| id.clone()).collect()),
             best_present_name: names.clone().min(),
             best_name: names.chain(removed).min(),

@@ -1,12 +1,6 @@
-//! The three orders of candidates. In each one, less is better.
+//! The order of candidates, which is the same for the servers of a node and for nodes. Less is better.
 //!
-//! They differ in where a local server stands after an error, and so in who pays:
-//!
-//! | order | a degraded local server, and a ready paid fallback |
-//! | --- | --- |
-//! | [`among_servers`] | The local server comes first: one bad request must not make the owner pay for everybody's. |
-//! | [`for_node`] | The fallback stands for their node, so other nodes see that the node may cost money now. |
-//! | [`among_nodes`] | A node with the fallback comes before one that has only the degraded server, and after a ready local one. |
+//! An own server comes before a paid fallback also after an error: one bad request must not make the owner pay for everybody's.
 
 use crate::health::breaker::circuit::Availability::{CircuitOpen, Degraded, Excluded, Ready};
 use crate::ranking::ServerRank;
@@ -24,24 +18,18 @@ pub(crate) fn among_servers(server: &ServerRank) -> u8 {
     }
 }
 
-/// The key by which one server comes to stand for its node.
+/// The key by which one server comes to stand for its node: it is the one that the node asks first.
 pub(super) fn for_node(server: &ServerRank) -> impl Ord + use<> {
-    (server.name, server.availability, server.is_fallback)
+    let is_excluded = server.availability == Excluded;
+    (server.name, is_excluded, among_servers(server))
 }
 
-/// The penalty of the node for which this `server` stands. The functions say whether another node is better for such a reason.
-pub(crate) fn among_nodes(
-    server: &ServerRank,
-    is_other_unpaid: impl FnOnce() -> bool,
-    has_other_better_window: impl FnOnce() -> bool,
-) -> u8 {
-    if server.availability != Ready {
-        penalty::NOT_READY
-    } else if server.is_paid_fallback() && is_other_unpaid() {
-        penalty::PAID_FALLBACK
-    } else if has_other_better_window() {
-        penalty::CONTEXT_WINDOW
-    } else {
-        0
+/// The penalty of the node for which this `server` stands. `has_own_server` says whether another node can answer without a paid fallback.
+pub(crate) fn among_nodes(server: &ServerRank, has_own_server: impl FnOnce() -> bool) -> u8 {
+    match server.availability {
+        CircuitOpen | Excluded => penalty::NOT_READY,
+        _ if server.is_paid_fallback() && has_own_server() => penalty::PAID_FALLBACK,
+        Degraded => penalty::DEGRADED,
+        Ready => 0,
     }
 }

@@ -163,7 +163,10 @@ impl Provider {
                 phase: Phase::Sent(now),
                 is_last_run: claim.is_last_run,
                 can_move: &|successor| {
-                    !request.has_acting_tools && (claim.has_untried_server)(successor)
+                    // No other server has a stored conversation.
+                    let is_bound =
+                        request.has_acting_tools || request.conversation.stored.is_some();
+                    !is_bound && (claim.has_untried_server)(successor)
                 },
             };
             let answer = pin!(self.exchange(client, request, headers));

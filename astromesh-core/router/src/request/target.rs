@@ -20,9 +20,9 @@ use tokio::time::Instant;
 
 /// What a reason against a member adds to its [preference](Candidate::preference). The lowest sum comes first.
 pub mod penalty {
-    /// It is ready, but another member has a context window that suits the prompt better.
-    pub const CONTEXT_WINDOW: u8 = 1;
-    /// It is ready, but its answer costs money, and another member is ready too.
+    /// Its server has had an error that a request may have caused.
+    pub const DEGRADED: u8 = 1;
+    /// Its answer costs money, and a server of another member can answer too.
     pub const PAID_FALLBACK: u8 = 2;
     /// Its servers are paused for the request.
     pub const NOT_READY: u8 = 4;

@@ -100,20 +100,6 @@ impl Scenario for OneRequest {
                         .then_some(("second", [1, 2, 3], 10..17))
                 },
             },
-            // A node tries all its providers before it returns a request to the node that has chosen it. The manual lists "your server has
-            // failed this request" among the cases that are paid for. After the head of a stream, the client's node chooses again.
-            Difference {
-                name: "the fallback of a node comes before the server of another node",
-                expected: |it, layout| {
-                    let is_retried = matches!(it.variant, Variant::First | Variant::Both)
-                        && it.final_status().is_none();
-                    let is_in_node = it.form == Form::Whole || it.fault.stage() == Nothing;
-                    let has_no_server = (it.variant, it.fault) == (Variant::Both, ClosedPort);
-                    let applies = it.has_fallback && is_retried && is_in_node && !has_no_server;
-                    (applies && layout != Layout::OneNode)
-                        .then(|| ("paid", [it.runs_at_faulty(), 0, 1], it.detection()))
-                },
-            },
             // The client's node remembers a client that has left only for another node, and only until the head of the response. The node
             // of the server remembers it too, but can choose only among its own providers.
             Difference {
@@ -124,10 +110,9 @@ impl Scenario for OneRequest {
                         Layout::OwnNode => it.form == Form::Stream,
                         Layout::OtherNode | Layout::Gateway => it.fault.stage() == Head,
                     };
-                    (it.variant == Variant::Leaves && is_forgotten).then(|| match it.has_fallback {
-                        true => ("paid", [1, 0, 1], 1..2),
-                        false => ("second", [2, 1, 0], it.detection()),
-                    })
+                    // A node with a fallback returns the request instead of using that.
+                    (it.variant == Variant::Leaves && is_forgotten && !it.has_fallback)
+                        .then(|| ("second", [2, 1, 0], it.detection()))
                 },
             },
         ];

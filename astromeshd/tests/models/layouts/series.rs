@@ -134,54 +134,6 @@ impl Scenario for Series {
                 })
             },
         },
-        // The node that has forwarded a request sees the answer of the fallback as a success, and circuits that open for less than five
-        // seconds are not published. So up to the whole share of the broken server is paid for, although the other one is idle.
-        Difference {
-            name: "a fallback hides the short outages of its node",
-            expected: |it, layout| {
-                let applies = it.pays_at_first_node() && is_remote(layout);
-                let runs = match it.fault {
-                    Status(500) => 10..=50,
-                    _ => it.expected().runs,
-                };
-                (applies && matches!(it.fault, Status(500) | Proxy(502))).then(|| Counts {
-                    runs,
-                    paid: 10..=50,
-                    recovery: 0..=30,
-                    ..it.expected()
-                })
-            },
-        },
-        // As for one request. Another node also sends requests until the open circuit is in the list of the first one.
-        Difference {
-            name: "the fallback of a node comes before the server of another node",
-            expected: |it, layout| {
-                // Only a question tests the first server, because no bad request is sent on to it.
-                let usual = Series {
-                    variant: Variant::First,
-                    ..*it
-                }
-                .expected();
-                let most = usual.runs.end() * if is_remote(layout) { 3 } else { 1 };
-                (it.pays_at_first_node() && layout != Layout::OneNode).then_some(Counts {
-                    paid: 1..=most,
-                    ..usual
-                })
-            },
-        },
-        // A quick 500 may be about the request, so each request tries the servers of its node before the fallback. It has one of
-        // them in a mesh, and two on one node.
-        Difference {
-            name: "a request tries only the server of its node before the fallback",
-            expected: |it, layout| {
-                let applies = (it.variant, it.fault) == (Variant::Both, Status(500));
-                (applies && layout != Layout::OneNode).then(|| Counts {
-                    runs: 60..=60,
-                    recovery: 0..=30,
-                    ..it.expected()
-                })
-            },
-        },
     ];
 
     fn all(has_fallback: bool) -> Vec<Self> {
@@ -297,8 +249,6 @@ impl Series {
     fn expected_of_first(&self) -> Expected {
         // Beside a paid fallback, a probe decides whether a server is broken.
         let probes = |range| if self.has_fallback { range } else { 0..=0 };
-        // A request that reaches the first node before its outage is known may get to the fallback there.
-        let paid = 0..=2 * usize::from(self.has_fallback);
         match self.fault {
             // The fifth refusal goes on to the second server, and the first one is ejected.
             Status(400) => Counts {
@@ -315,7 +265,6 @@ impl Series {
             Status(504) => Counts {
                 failed: 1..=3,
                 runs: 1..=3,
-                paid,
                 recovery: AFTER_A_MINUTE,
                 ..UNHARMED
             },
@@ -367,7 +316,6 @@ impl Series {
             Freeze(_) => Counts {
                 late: 1..=3,
                 runs: 1..=2,
-                paid,
                 ..UNHARMED
             },
             Stall(_) => Counts {
@@ -417,14 +365,6 @@ impl Series {
                 ..all_paid
             },
         }
-    }
-
-    /// Whether the first server fails each question while its node can still try a fallback.
-    fn pays_at_first_node(&self) -> bool {
-        matches!(self.variant, Variant::First | Variant::FirstAndBadInput)
-            && self.has_fallback
-            && self.fault.stage() == Nothing
-            && !matches!(self.fault, Status(400 | 504))
     }
 
     /// Repairs the servers, and returns after how many seconds the first one answers.

@@ -13,8 +13,6 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct LeftClients {
     recent: Vec<LeftClient>,
-    /// How often a client has left since the last answer.
-    departures: usize,
 }
 
 /// A client that has left before its answer began.
@@ -33,7 +31,6 @@ impl LeftClient {
 
 impl LeftClients {
     pub(super) fn add(&mut self, try_id: u64, now: Instant) {
-        self.departures = self.departures.saturating_add(1);
         let left = &mut self.recent;
         left.retain(|client| client.try_id != try_id && client.is_recent(now));
         if left.len() >= MAX_LEFT {
@@ -51,12 +48,7 @@ impl LeftClients {
         left.any(|client| client.try_id == try_id && client.is_recent(now))
     }
 
-    pub(super) fn departures(&self) -> usize {
-        self.departures
-    }
-
     pub(super) fn clear(&mut self) {
         self.recent.clear();
-        self.departures = 0;
     }
 }

@@ -98,11 +98,6 @@ impl CircuitBreaker {
         self.left.contains(request, now)
     }
 
-    /// Whether clients keep leaving without an answer, so that the server may hang. One may just have pressed Stop.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.left.departures() >= 2
-    }
-
     /// Whether a model of the server has answered since `start`.
     pub(crate) fn has_answered_since(&self, start: Instant) -> bool {
         self.last_answer.is_some_and(|answered| answered >= start)

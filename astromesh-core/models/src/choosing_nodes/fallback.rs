@@ -1,0 +1,86 @@
+//! A paid fallback gets a request only when no own server in the mesh can still answer it.
+//!
+//! The node that chooses among the members decides that, because only it knows which of them have had the request. While another node with
+//! an own server is left, it has the chosen node hold its fallbacks back. The last such node uses its fallback as a single node would. If
+//! the request then has no answer, it goes to the fallbacks that were held back.
+//!
+//! A node of release 0.2.0 neither gives that order nor obeys it, and so pays as soon as its own servers have failed.
+
+use crate::ModelRequest;
+use crate::choosing_nodes::last_attempt::attempts;
+use crate::choosing_nodes::target::ModelTarget;
+use crate::health::breaker::circuit::Availability;
+use crate::service::call::ModelCall;
+use astromesh_core::api::{ATTEMPTS_HEADER, ROUTED_TO_HEADER};
+use astromesh_router::{Routed, ServerName};
+use hyper::StatusCode;
+use maia::NodeId;
+
+impl ModelTarget<'_> {
+    /// Decides whether the `node` that gets the next attempt may use a paid fallback.
+    pub(super) fn decide_on_fallback(&self, node: &NodeId) {
+        let has_fallback = match *node == self.models.context.node.id {
+            true => self.providers().may_cost(),
+            false => self.ranks.lock().has_fallback,
+        };
+        // Such a request is meant for one server, which may be the fallback.
+        let is_bound =
+            self.request.provider.is_some() || self.request.conversation.stored.is_some();
+        let must_hold =
+            self.chooses_node && has_fallback && !is_bound && self.has_own_server_beside(node);
+        self.ledger.set_hold_fallback(must_hold);
+    }
+
+    /// Whether another healthy node has not had the request, and can answer it without a paid fallback.
+    pub(super) fn has_own_server_beside(&self, chosen: &NodeId) -> bool {
+        let (nodes, rejected_by) = (self.candidates(), self.rejected_by.lock().clone());
+        let mut untried = nodes
+            .iter()
+            .filter(|node| node.id() != chosen && !rejected_by.contains(node.id()));
+        untried.any(|node| {
+            let best = self.usable_rank(&node).map(|rank| rank.best);
+            !self.is_avoided(&node)
+                && best.is_some_and(|server| {
+                    server.availability < Availability::CircuitOpen && !server.is_paid_fallback()
+                })
+        })
+    }
+}
+
+impl ModelCall {
+    /// Sends the request to each fallback that was `held` back, until a server has judged it. It has ended as `routed` so far.
+    pub(super) async fn ask_held_fallbacks(
+        &self,
+        held: &[ServerName],
+        request: &ModelRequest,
+        mut routed: Routed,
+    ) -> Routed {
+        for server in held {
+            if has_verdict(&routed) || self.ledger.limit().is_some() {
+                break;
+            }
+            self.release_slot(&mut routed, request).await;
+            let mut request = request.clone();
+            request.provider = Some(server.provider.clone());
+            let node = server.node.as_ref().unwrap_or(&self.models.context.node.id);
+            let paid = self.route_once(&request, Some(node)).await;
+            let count = attempts(&routed.response).saturating_add(attempts(&paid.response));
+            // As on one node, any other failure of a fallback says less than that of an own server.
+            if has_verdict(&paid)
+                || paid.response.status() == StatusCode::TOO_MANY_REQUESTS
+                || self.ledger.limit().is_some()
+            {
+                routed = paid;
+            }
+            let headers = routed.response.headers_mut();
+            headers.insert(ATTEMPTS_HEADER, count.into());
+        }
+        routed
+    }
+}
+
+/// Whether a server has answered the request, or has refused it for good.
+fn has_verdict(routed: &Routed) -> bool {
+    let response = &routed.response;
+    response.headers().contains_key(ROUTED_TO_HEADER) && !response.status().is_server_error()
+}
