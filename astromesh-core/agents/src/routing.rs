@@ -9,6 +9,8 @@ mod session_placement;
 mod session_queue;
 pub(crate) mod target;
 
+pub(crate) use session_queue::WaitsAtWorker;
+
 use crate::Depth;
 use crate::routing::request_body::{RequestBody, session_name};
 use crate::routing::resumed_stream::{Resume, with_resumption};
@@ -178,8 +180,9 @@ impl Agents {
             RequestBody::Unread(_) => &[],
         };
         let name = session_name(&head.headers, known);
+        let waits_here = head.extensions.get::<WaitsAtWorker>().is_none();
         let ticket = match &name {
-            Ok(Some(name)) if attempt != RunAttempt::Resumed => {
+            Ok(Some(name)) if attempt != RunAttempt::Resumed && waits_here => {
                 self.wait_for_session(agent, name, &head.headers).await?
             }
             _ => None,

@@ -4,7 +4,8 @@ use super::channels::{SECRET, send, service_event};
 use super::protocol::{WITH_MODEL, server};
 use crate::support::agent_nodes::{http_agent, wait_for_replicas};
 use crate::support::{
-    STEADY, TestNode, eventually, header_map, post_with, run_in_session, run_with_headers, settle,
+    STEADY, TestNode, eventually, header_map, post, post_with, run_in_session, run_with_headers,
+    settle,
 };
 use astromesh_agents::SESSION_PATH;
 use astromesh_core::api::{HOPS_HEADER, RunAnswer};
@@ -174,6 +175,90 @@ async fn a_stop_keeps_the_order_of_messages_and_leaves_the_rest_to_the_next_proc
             .is_some_and(|it| it.starts_with("1 2 ") && it.ends_with(" 5 6 7 8"))
     })
     .await;
+}
+
+#[derive(Clone, Copy, Debug)]
+enum GatewayEnd {
+    /// The second message would be cut off.
+    ShortStop,
+    KilledInStop,
+    StopWithWorker,
+    Leave,
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_waiting_message_is_answered_however_its_gateway_ends() {
+    use GatewayEnd::{KilledInStop, Leave, ShortStop, StopWithWorker};
+    const MESSAGES: usize = 15;
+    let mut wrong = Vec::new();
+    for end in [ShortStop, KilledInStop, StopWithWorker, Leave] {
+        let (shop, homes) = (shop().await, [(); 2].map(|()| TempDir::new().unwrap()));
+        let desk = worker("desk", &shop, "").mesh(STEADY).home(&homes[0]);
+        let desk = desk.port(lab::free_address().port());
+        let mut running = desk.clone().start().await;
+        let callback = format!("callback: {{url: '{}'}}", shop.url("/answer"));
+        let gateway = TestNode::new("gateway").mesh(STEADY).seed(&running);
+        let gateway = (gateway.services("agents: false, inference: false"))
+            .channels(&format!(
+                "chat: {{agent: ana, secret_env: SECRET, {callback}}}"
+            ))
+            .limits(&format!(
+                "stop_timeout: {}",
+                if matches!(end, ShortStop) { 14 } else { 60 }
+            ))
+            .variable("SECRET", SECRET)
+            .home(&homes[1]);
+        let first = gateway.clone().start().await;
+        wait_for_replicas(&first, "ana", 1).await;
+        for query in 0..MESSAGES {
+            let body = json!({"query": query.to_string(), "session_id": "s"});
+            assert_eq!(send(&first, "chat", &body.to_string()).await.status, 202);
+        }
+        let _gateway = match end {
+            Leave => {
+                let left = post(&first, "/v1/mesh/leave", r#"{"node_id": "self"}"#).await;
+                assert_eq!(left.status, 200, "{}", left.detail());
+                first
+            }
+            ShortStop => {
+                first.stop().await;
+                gateway.start().await
+            }
+            StopWithWorker => {
+                tokio::join!(first.stop(), running.stop());
+                running = desk.start().await;
+                gateway.start().await
+            }
+            KilledInStop => {
+                // A kill would leave the folder as it is then.
+                let early = async {
+                    sleep(STEP / 2).await;
+                    message_files(&homes[1])
+                };
+                let (_, files) = tokio::join!(first.stop(), early);
+                let postponed = files.iter().filter(|it| it.contains(".postponed."));
+                wrong.extend(
+                    (postponed.count() != MESSAGES - 1).then(|| format!("{end:?}: {files:?}")),
+                );
+                gateway.start().await
+            }
+        };
+        sleep(60 * STEP).await;
+        let answers = received(&shop, "/answer");
+        let statuses = Vec::from_iter(answers.iter().map(|it| it["status"].as_u64().unwrap()));
+        if statuses != [200; MESSAGES] || received(&shop, "/order").len() != 1 {
+            wrong.push(format!("{end:?}: {statuses:?}"));
+        }
+        drop(running);
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// The names of the files of messages in the `home` of the gateway.
+fn message_files(home: &TempDir) -> Vec<String> {
+    let files = std::fs::read_dir(home.path().join("node-gateway")).unwrap();
+    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+    names.filter(|name| name.starts_with("message-")).collect()
 }
 
 #[tokio::test(start_paused = true)]

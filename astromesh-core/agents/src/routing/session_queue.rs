@@ -15,6 +15,10 @@ use tokio::time::timeout;
 /// Later runs of a session wait at this node until it is dropped.
 pub(crate) type SessionTicket = Ticket<(Label, String)>;
 
+/// Marks a run that goes to its worker at once, because its first node is about to leave the mesh.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitsAtWorker;
+
 impl Agents {
     /// Waits for the runs of the `session` that have come to this node before. `None` if the runs of the agent do not wait for each other.
     pub(super) async fn wait_for_session(

@@ -133,6 +133,9 @@ pub(crate) async fn confirm_drain(call: Call<'_>) -> HandlerResult {
 
 /// Hands the batches over, and then waits for the requests in flight.
 pub(crate) async fn finish_work(app: &App, deadline: Instant) {
+    if app.context.lifecycle.is_stopping() {
+        app.agents.channels.begin_stop(deadline).await;
+    }
     app.agents.run_waiting_messages();
     logged(batches::hand_over(app, time_until(deadline)), || {
         BATCHES.to_owned()
@@ -141,9 +144,6 @@ pub(crate) async fn finish_work(app: &App, deadline: Instant) {
     let has_others = app.view().is_some_and(|view| view.members.len() > 1);
     let quiet = if has_others { QUIET } else { Duration::ZERO };
     finish_requests(app, quiet, time_until(deadline)).await;
-    if app.context.lifecycle.is_stopping() {
-        app.agents.channels.postpone_waiting_messages().await;
-    }
 }
 
 fn requests_in_flight(app: &App) -> String {

@@ -1,5 +1,5 @@
 //! The files of the spool: `message-NUMBER-RUN.json`, or `message-NUMBER-RUN.resumed.json` while a second process runs the message,
-//! or `message-NUMBER-RUN.postponed.json` if its process has stopped without beginning it.
+//! or `message-NUMBER-RUN.postponed.json` if its process stops, and has not begun it.
 //! An answer that waits is beside it, in `message-NUMBER-RUN.answer.json`. Release 0.2.0 removes that file, and runs the message again
 //! if that is safe.
 //!
@@ -38,7 +38,7 @@ pub(crate) struct Entry {
 pub(crate) enum Stage {
     /// It has not begun. Its file does not say so, because it begins also if the disk is frozen.
     Waiting,
-    /// It has not begun, and is left to the next process.
+    /// It has not begun, and its file says so, because its process stops.
     Postponed,
     /// It may have begun.
     Begun,

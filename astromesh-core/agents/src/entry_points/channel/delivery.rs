@@ -6,6 +6,7 @@ use crate::channels::message::{Message, run_headers, run_of_service};
 use crate::channels::message_order::{Position, run_at};
 use crate::channels::spool::Answer;
 use crate::entry_points::channel::answers::Delivery;
+use crate::routing::WaitsAtWorker;
 use crate::run::LocalClient;
 use crate::run::error::{ErrorCode, RunError};
 use crate::run::outcome::RunOutcome;
@@ -80,10 +81,15 @@ impl Agents {
             let reserved = agents
                 .wait_for_turn(&message, position.as_ref(), Some(reserved))
                 .await;
-            if !agents.channels.spool.begin(&message) {
+            let spool = &agents.channels.spool;
+            if !spool.begin(&message).await {
                 return;
             }
             let outcome = run_at(&mut position, agents.run_new(&channel, &message, head)).await;
+            // The worker may stop together with this node.
+            if has_run_nothing(&outcome) && spool.postpone(&message).await {
+                return;
+            }
             agents
                 .send_outcome(channel, message, outcome, position, reserved)
                 .await;
@@ -125,6 +131,9 @@ impl Agents {
             let mut request = channel.request(head.clone(), &message.run);
             // No other node knows of the message, so a run on this node need not wait for copies of its log at each tool call.
             request.extensions_mut().insert(LocalClient);
+            if self.is_leaving() {
+                request.extensions_mut().insert(WaitsAtWorker);
+            }
             let outcome = self.run_spooled(channel, message, false, request).await;
             let is_busy = outcome.is_refused(ErrorCode::SessionBusy) && !outcome.forbids_retry();
             if !is_busy || message.age() > MAX_AGE {
@@ -184,6 +193,11 @@ impl Agents {
         drop((outcome, position));
         self.send_answer(delivery, reserved).await;
     }
+}
+
+/// Whether no node could run a message, so that it may be sent again.
+pub(super) fn has_run_nothing(outcome: &RunOutcome) -> bool {
+    outcome.status == StatusCode::SERVICE_UNAVAILABLE && !outcome.forbids_retry()
 }
 
 /// The outcome of a message for which this node has an error instead of a run.

@@ -10,12 +10,12 @@ use crate::channels::message_order::run_at;
 use crate::channels::spool::Stage;
 use crate::channels::{LeftMessage, OpenChannel};
 use crate::entry_points::channel::answers::Delivery;
-use crate::entry_points::channel::delivery::{MAX_AGE, failure};
+use crate::entry_points::channel::delivery::{MAX_AGE, failure, has_run_nothing};
 use crate::run::error::RunError;
 use crate::run::outcome::RunOutcome;
 use astromesh_core::deletion::deletions::Deletions;
 use astromesh_mesh::is_alive;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, Request};
 use maia::store::blocking;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,10 +139,9 @@ impl Agents {
                 let outcome = self
                     .run_spooled(channel, message, may_have_begun, request)
                     .await;
-                if outcome.status != StatusCode::SERVICE_UNAVAILABLE || outcome.forbids_retry() {
+                if !has_run_nothing(&outcome) {
                     return Some(outcome);
                 }
-                // Nothing has run.
                 spool.set_stage(message, stage);
                 spool.commit().await;
             }
