@@ -109,6 +109,7 @@ fn the_note_on_loopback_names_only_ways_that_work() {
             &["ASTROMESH_KEY", "--host"],
         ),
         (load("api: {host: '::1'}", None, &[]), &["--host"]),
+        (load("api: {open: true}", None, &[]), &["--host"]),
         (
             load("", Some("127.0.0.1"), &[("ASTROMESH_KEY", &key)]),
             &["--host"],

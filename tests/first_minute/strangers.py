@@ -100,7 +100,8 @@ def daemon_starts():
     yield Start("astromeshd", spec=f"api: {{host: 0.0.0.0}}, {mesh}", admits=EVERYTHING)
     yield Start("astromeshd", spec="mesh: {enabled: true, bind: '0.0.0.0:8000'}", admits=EVERYTHING)
     yield Start("ASTROMESH_OPEN=true astromeshd")
-    yield Start(f"ASTROMESH_OPEN=true astromeshd {SEED}", refuses=DAEMON_REFUSES)
+    yield Start(f"ASTROMESH_OPEN=true astromeshd {SEED}", refuses=[*DAEMON_REFUSES, "remove ASTROMESH_OPEN"])
+    yield Start("ASTROMESH_OPEN=true astromeshd --invite", admits=CLIENT, shows="So can everybody")
     yield Start("ASTROMESH_OPEN=true astromeshd --host 0.0.0.0", admits=CLIENT)
     yield Start(f"ASTROMESH_OPEN=true ASTROMESH_KEY={KEY} astromeshd {SEED}", admits=CLIENT)
     yield Start(f"ASTROMESH_PLAIN=accepted ASTROMESH_KEY={KEY} astromeshd {SEED}", admits=EVERYTHING)
@@ -126,6 +127,8 @@ def guest_starts():
     doctor = "until astromeshctl doctor 2>&1 | grep -F providers:; do sleep 0.2; done; wait"
     yield Start(f"{paid} astromeshd --invite", shows=line, tells_guest=f"(?s){line}.*status 404")
     yield Start(f"{paid} astromeshd --join CODE >log & {doctor}", shows=line, tells_guest=f"(?s){line}.*status 404")
+    metrics = "until curl -s localhost:8000/metrics | grep openai; do sleep 0.2; done; wait"
+    yield Start(f"{paid} astromeshd --invite >log 2>&1 & {metrics}", shows="astromesh_provider_slots.*openai")
     named = "echo '  providers: [{name: openai}]' >>.astromesh/runtime.yaml"
     yield Start(f"INVITE_ONCE; {named}; {paid} astromeshd", tells_guest="status 50[23]")
     # The first node of a mesh has nobody to ask for the revocations. Any other one waits for them.

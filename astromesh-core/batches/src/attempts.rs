@@ -124,8 +124,8 @@ impl Verdict {
 }
 
 impl Attempts<'_> {
-    /// Sends the request until it has a result.
-    pub(crate) async fn run(&self) -> Outcome {
+    /// Sends the request until it has a result. `None` if no server that this node may use has its model, and `is_for_other_machine` is true.
+    pub(crate) async fn run(&self, is_for_other_machine: impl Fn() -> bool) -> Option<Outcome> {
         let mut backoff = Backoff::default();
         let (mut failures, mut timeouts, mut is_suspect) = (0, 0, false);
         let body = self.request.body();
@@ -180,7 +180,10 @@ impl Attempts<'_> {
                 }
             };
             if is_final || backoff.is_over() {
-                return outcome;
+                return Some(outcome);
+            }
+            if matches!(outcome, Ok((404, _))) && is_for_other_machine() {
+                return None;
             }
             // A proxy can end a silent connection in many ways, and only some look like a timeout.
             let is_refused = matches!(outcome, Ok((400..=499, _)));

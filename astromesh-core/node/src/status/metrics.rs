@@ -47,7 +47,7 @@ fn read(app: &App) -> Registry {
     batches::read(&mut metrics, app);
     if let Some(mesh) = &app.mesh {
         mesh.read_metrics(&mut metrics);
-        let nodes = servers::known(app, &app.models.providers());
+        let nodes = servers::known(app, &app.models.monitored_providers());
         let copies = model_copies(nodes.iter()).into_iter().take(MAX_MODELS);
         metrics.gauges(
             "model_copies",

@@ -1,8 +1,9 @@
 //! Batches get their answers from ordinary model servers: untidy ones, slow ones, and those that a request breaks.
 
 use super::{Mesh, lines_of};
-use crate::support::{kill_and_wait, post_with};
+use crate::support::{kill_and_wait, post_with, wait_for_members};
 use astromesh_core::http::{Body, BoxError};
+use astromeshd::Daemon;
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
@@ -461,4 +462,36 @@ async fn a_batch_waits_for_credit_and_for_the_end_of_a_rate_limit() {
         }
         node.kill().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_for_a_key_from_the_shell_ends_after_a_restart_of_its_machine() {
+    const AWAY: Duration = Duration::from_secs(20);
+    let back = Instant::now() + AWAY;
+    let model =
+        MockServer::new(move |_, _| text_response("yes").filter(|_| Instant::now() >= back));
+    let (mesh, homes) = (
+        Mesh::new(model.await),
+        [(); 2].map(|()| TempDir::new().unwrap()),
+    );
+    let friend = mesh
+        .node("friend", &homes[0], &[])
+        .services("inference: false");
+    let friend = friend.start().await;
+    let laptop = async || {
+        let mut settings = mesh.node("laptop", &homes[1], &[&friend]).settings();
+        settings.providers[0].is_local_only = true;
+        let laptop = Daemon::start(settings).await.unwrap();
+        wait_for_members(&[&friend, &laptop]).await;
+        laptop
+    };
+    let first = laptop().await;
+    let batch = mesh.hand_in("ana", &first, 20).await;
+    sleep(AWAY / 4).await;
+    kill_and_wait(first).await;
+    sleep(AWAY).await;
+    let next = laptop().await;
+    sleep(3 * AWAY).await;
+    let state = mesh.wait_until_completed("ana", &next, &batch).await;
+    assert_eq!(state["request_counts"]["completed"], 20, "{state}");
 }

@@ -33,7 +33,7 @@ pub(super) fn read(registry: &mut Registry, app: &App) {
     // A node without clients does not follow the lists of the others, and would judge a service by its own replica.
     if app.has(Service::Api) {
         let mesh = app.mesh.as_ref().map(|mesh| services::members(app, mesh));
-        let nodes = servers::known(app, &app.models.providers());
+        let nodes = servers::known(app, &app.models.monitored_providers());
         all_services(registry, &services::assess(app, nodes, mesh.as_ref()));
     }
 }
@@ -68,7 +68,7 @@ fn all_services(registry: &mut Registry, health: &MeshHealth) {
 fn own_replicas(registry: &mut Registry, app: &App) {
     let requests = Family::<Labels, Counter>::default();
     let errors = Family::<Labels, Counter>::default();
-    let own = servers::own(app, &app.models.providers());
+    let own = servers::own(app, &app.models.monitored_providers());
     let used = replicas_of(&own).filter_map(|replica| Some((replica, replica.report?)));
     for (replica, report) in used.take(MAX_SERVICES) {
         let provider = ("provider", replica.provider);

@@ -5,7 +5,7 @@ use astromesh_core::api::ModelServer;
 use astromesh_telemetry::metrics::Reading;
 
 pub(super) fn read(metrics: &mut Reading<'_>, app: &App) {
-    let servers = app.models.providers().servers();
+    let servers = app.models.monitored_providers().servers();
     let of_servers = |value: fn(&ModelServer) -> Option<f64>| {
         let servers = servers.iter();
         servers.filter_map(move |server| Some((server.name.as_str(), value(server)?)))
