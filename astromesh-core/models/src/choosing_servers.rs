@@ -243,20 +243,23 @@ impl Providers {
         worst: NameMatch,
         rank: &ServerRank,
     ) -> bool {
-        let holds = |(_, tokens)| context_window::holds(tokens, request);
-        context_window::is_too_small(rank, request) && self.windows(wanted, worst).any(holds)
+        let holds = |window| context_window::holds(window, request);
+        context_window::is_too_small(rank, request)
+            && (self.windows(wanted, worst)).any(|(_, window)| window.is_some_and(holds))
     }
 
-    /// The own servers for a request whose context windows are known, each with its window in tokens.
+    /// The servers for a request, each with its context window in tokens if it is an own server and that is known.
     pub(crate) fn windows(
         &self,
         wanted: &Wanted,
         worst: NameMatch,
-    ) -> impl Iterator<Item = (ServerRank, u64)> {
-        self.ranked(wanted, worst).filter_map(|(provider, rank)| {
+    ) -> impl Iterator<Item = (ServerRank, Option<u64>)> {
+        self.ranked(wanted, worst).map(|(provider, rank)| {
             let server = provider.catalog.server.load();
-            let tokens = context_window::of_own_server(&server, &rank, &wanted.model)?;
-            Some((rank, tokens))
+            (
+                rank,
+                context_window::of_own_server(&server, &rank, &wanted.model),
+            )
         })
     }
 

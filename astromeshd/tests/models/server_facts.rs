@@ -106,18 +106,28 @@ async fn a_long_chat_goes_to_each_kind_of_server_that_holds_it() {
 #[tokio::test(start_paused = true)]
 async fn an_agent_shortens_a_result_that_would_push_its_question_out_of_the_window() {
     const WINDOW: usize = 4_096;
-    for (bytes, is_cut) in [(8_000, false), (40_000, true)] {
-        let (server, provider) = ollama("desk", json!({ "context_length": WINDOW })).await;
+    for (bytes, is_on, is_cut) in [
+        (8_000, true, false),
+        (40_000, true, true),
+        (40_000, false, false),
+    ] {
+        let (mut server, provider) = ollama("desk", json!({ "context_length": WINDOW })).await;
+        let (other, other_provider) = ollama("without-window", json!({})).await;
         let page = MockServer::new(move |_, _| reply(200, "text/plain", "a".repeat(bytes))).await;
         let url = page.url("/");
         let agent =
             format!("model: {{primary: {{model: m}}}}\n  tools: [{{name: page, url: '{url}'}}]");
+        let providers = &[provider, other_provider][..if is_on { 1 } else { 2 }];
         let node = ready(
             TestNode::new("desk")
-                .provider(&provider)
+                .providers(providers)
                 .agent("ana", &agent),
         )
         .await;
+        if !is_on {
+            server = other;
+            sleep(REFRESH).await;
+        }
         let answer: RunAnswer = run(&node, "ana", "What does it cost?")
             .await
             .json()
@@ -130,11 +140,12 @@ async fn an_agent_shortens_a_result_that_would_push_its_question_out_of_the_wind
         );
         let requests = server.requests();
         let last = requests.iter().rfind(|it| it.path == CHAT).unwrap();
-        assert!(
-            (8_000..3 * WINDOW + 200).contains(&last.body.len()),
-            "{}",
-            last.body.len()
-        );
+        let expected = if is_cut {
+            2 * WINDOW..3 * WINDOW + 200
+        } else {
+            bytes..2 * bytes
+        };
+        assert!(expected.contains(&last.body.len()), "{}", last.body.len());
     }
 }
 

@@ -3,55 +3,64 @@
 use crate::choosing_nodes::target::ModelTarget;
 use crate::formats::names::NameMatch;
 use crate::formats::request::Wanted;
+use crate::health::breaker::circuit::Availability;
 use crate::ranking::{ServerRank, context_window};
 use crate::{Models, Providers};
 use astromesh_core::config::settings::Service;
 use maia::NodeId;
 
-/// The context window of one own server.
-struct Window {
+/// A server for a request.
+struct Server {
     node: NodeId,
-    tokens: u64,
-    /// Whether the server cuts a longer prompt, and does not refuse it.
-    cuts: bool,
+    rank: ServerRank,
+    /// Its context window in tokens, if it is an own server and that is known.
+    window: Option<u64>,
 }
 
 impl Models {
-    /// The largest context window in tokens that an own server gives a `model`, if one of them cuts a longer prompt without an error.
-    /// With a `provider`, only the servers with that name count.
+    /// The largest context window in tokens that an own server gives a `model`, if a server that is next in turn cuts a longer prompt
+    /// without an error. With a `provider`, only the servers with that name count.
     pub fn cutting_window(&self, model: &str, provider: Option<&str>) -> Option<u64> {
         let wanted = Wanted {
             provider: provider.map(str::to_owned),
             ..Wanted::chat(model)
         };
-        let windows = self.windows(&self.providers_here(), &wanted, NameMatch::Variant);
-        let largest = windows.iter().map(|window| window.tokens).max();
-        largest.filter(|_| windows.iter().any(|window| window.cuts))
+        let servers = self.servers_for(&self.providers_here(), &wanted, NameMatch::Variant);
+        let turn = |it: &Server| {
+            (
+                it.rank.availability > Availability::Degraded,
+                it.rank.is_fallback,
+            )
+        };
+        let next = servers.iter().map(turn).min()?;
+        let cuts = |it: &Server| turn(it) == next && it.rank.default_window.is_some();
+        let largest = servers.iter().filter_map(|it| it.window).max();
+        largest.filter(|_| servers.iter().any(cuts))
     }
 
-    /// The known windows for a request: those of these `providers`, and of the other nodes that take requests.
-    fn windows(&self, providers: &Providers, wanted: &Wanted, worst: NameMatch) -> Vec<Window> {
+    /// These `providers`, and the servers of the other nodes that take requests.
+    fn servers_for(&self, providers: &Providers, wanted: &Wanted, worst: NameMatch) -> Vec<Server> {
         let nodes = self.router.network.nodes_with(Service::Inference);
-        let window = |node: &NodeId, rank: ServerRank, tokens| Window {
+        let server = |node: &NodeId, rank, window| Server {
             node: node.clone(),
-            tokens,
-            cuts: rank.default_window.is_some(),
+            rank,
+            window,
         };
-        let mut windows = Vec::new();
+        let mut servers = Vec::new();
         if self.context.mesh.is_none() || nodes.iter().any(|node| node.is_local) {
             let own = providers.windows(wanted, worst);
-            windows.extend(own.map(|(rank, tokens)| window(&self.context.node.id, rank, tokens)));
+            servers.extend(own.map(|(rank, window)| server(&self.context.node.id, rank, window)));
         }
         let others = self.router.inventory.others();
         let is_running = |id| nodes.iter().any(|node| node.id() == id);
         for (id, list, _) in others.lists().filter(|(id, ..)| is_running(*id)) {
-            windows.extend(list.models.iter().filter_map(|server| {
-                let rank = ServerRank::of(server, wanted).filter(|rank| rank.name <= worst)?;
-                let tokens = context_window::of_own_server(server, &rank, &wanted.model)?;
-                Some(window(id, rank, tokens))
+            servers.extend(list.models.iter().filter_map(|listed| {
+                let rank = ServerRank::of(listed, wanted).filter(|rank| rank.name <= worst)?;
+                let window = context_window::of_own_server(listed, &rank, &wanted.model);
+                Some(server(id, rank, window))
             }));
         }
-        windows
+        servers
     }
 }
 
@@ -61,9 +70,13 @@ impl ModelTarget<'_> {
         if !context_window::is_too_small(server, &self.request) {
             return false;
         }
-        let mut holding = (self.models).windows(&self.providers(), &self.wanted, self.worst_name);
-        holding.retain(|window| context_window::holds(window.tokens, &self.request));
-        !holding.is_empty() && holding.iter().all(|window| window.node != *node)
+        let providers = self.providers();
+        let mut holding = (self.models).servers_for(&providers, &self.wanted, self.worst_name);
+        holding.retain(|it| {
+            it.window
+                .is_some_and(|window| context_window::holds(window, &self.request))
+        });
+        !holding.is_empty() && holding.iter().all(|it| it.node != *node)
     }
 
     /// The same for this node.

@@ -6,12 +6,13 @@
 //!
 //! A node of release 0.2.0 neither gives that order nor obeys it, and so pays as soon as its own servers have failed.
 
-use crate::ModelRequest;
 use crate::choosing_nodes::last_attempt::attempts;
 use crate::choosing_nodes::target::ModelTarget;
 use crate::health::breaker::circuit::Availability;
 use crate::service::call::ModelCall;
-use astromesh_core::api::{ATTEMPTS_HEADER, ROUTED_TO_HEADER};
+use crate::{ModelRequest, Models};
+use astromesh_core::api::{ATTEMPTS_HEADER, ModelServer, PROVIDER_HEADER, ROUTED_TO_HEADER};
+use astromesh_core::http::response::Response;
 use astromesh_router::{Routed, ServerName};
 use hyper::StatusCode;
 use maia::NodeId;
@@ -44,6 +45,22 @@ impl ModelTarget<'_> {
                     server.availability < Availability::CircuitOpen && !server.is_paid_fallback()
                 })
         })
+    }
+}
+
+impl Models {
+    /// Whether a fallback of this `node` has sent the `response`.
+    pub(super) fn is_from_fallback(&self, node: &NodeId, response: &Response) -> bool {
+        let provider = response.headers().get(PROVIDER_HEADER);
+        let is_it = |server: &ModelServer| {
+            server.fallback && provider.is_some_and(|name| *name == server.name)
+        };
+        if *node == self.context.node.id {
+            return self.providers_here().servers().iter().any(is_it);
+        }
+        let others = self.router.inventory.others();
+        let mut lists = others.lists();
+        lists.any(|(id, list, _)| id == node && list.models.iter().any(is_it))
     }
 }
 
@@ -80,7 +97,7 @@ impl ModelCall {
 }
 
 /// Whether a server has answered the request, or has refused it for good.
-fn has_verdict(routed: &Routed) -> bool {
+pub(super) fn has_verdict(routed: &Routed) -> bool {
     let response = &routed.response;
     response.headers().contains_key(ROUTED_TO_HEADER) && !response.status().is_server_error()
 }

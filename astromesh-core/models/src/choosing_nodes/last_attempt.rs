@@ -1,4 +1,4 @@
-//! The one attempt that a request can get after its [ledger](astromesh_router::RunLedger) has reached a limit.
+//! The one attempt that a request can get after its [ledger](astromesh_router::RunLedger) has reached a limit, or the retry budget is empty.
 //!
 //! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
 //! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, a node that has only paused gets it.
@@ -10,7 +10,7 @@ use crate::ModelRequest;
 use crate::health::breaker::circuit::Availability;
 use crate::ranking::ServerRank;
 use crate::service::call::ModelCall;
-use astromesh_core::api::{ATTEMPTS_HEADER, PROVIDER_HEADER};
+use astromesh_core::api::ATTEMPTS_HEADER;
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
@@ -114,13 +114,8 @@ impl ModelCall {
     /// Whether a `node` that has paused answers with 429. Its server has then survived, and the client may try again. The 429 of its
     /// fallback does not show that, and would invite an SDK to repeat a deadly prompt.
     fn is_own_server_full(&self, node: &NodeId, routed: &Routed) -> bool {
-        let provider = routed.response.headers().get(PROVIDER_HEADER);
-        let others = self.models.router.inventory.others();
-        let lists = others.lists().filter(|(id, ..)| *id == node);
-        let mut servers = lists.flat_map(|(_, list, _)| &list.models);
-        let is_from_fallback =
-            servers.any(|it| it.fallback && provider.is_some_and(|name| *name == it.name));
-        routed.response.status() == StatusCode::TOO_MANY_REQUESTS && !is_from_fallback
+        routed.response.status() == StatusCode::TOO_MANY_REQUESTS
+            && !self.models.is_from_fallback(node, &routed.response)
     }
 
     /// The name of the fallback provider with the best rank for the request, on any reachable node.

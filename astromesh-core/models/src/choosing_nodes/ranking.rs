@@ -188,6 +188,11 @@ impl ModelTarget<'_> {
             return None;
         }
         let node = routed.answered_by()?;
+        if !self.errors.lock().is_empty() && self.models.is_from_fallback(node, &routed.response) {
+            // No own server has done better, so the request may be the reason.
+            self.record_server_error(node);
+            return Some(node.clone());
+        }
         self.observe(node, Event::Answered(&self.wanted));
         self.tell(&self.errors.lock(), |wanted| {
             Event::AnsweredElsewhere(wanted)

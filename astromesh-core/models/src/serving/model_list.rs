@@ -134,8 +134,14 @@ impl Models {
 
 /// The models of all servers.
 fn merge(servers: &[&ModelServer], is_complete: bool) -> ModelList {
-    let models = servers.iter().flat_map(|server| &server.models);
-    let mut list = ModelList::of(models.cloned().collect());
+    let models = |of_fallbacks| {
+        let servers = servers.iter().filter(move |it| it.fallback == of_fallbacks);
+        servers.flat_map(|server| &server.models)
+    };
+    // A client that fills the window of a fallback would pay for each chat, or have it cut.
+    let first_choice: HashSet<&str> = models(false).map(|model| model.id.as_str()).collect();
+    let others = models(true).filter(|model| !first_choice.contains(model.id.as_str()));
+    let mut list = ModelList::of(models(false).chain(others).cloned().collect());
     for model in &mut list.data {
         // Another node may list further fields, such as the command line of llama.cpp with its token.
         model.more = published_fields::of_listed(&model.more);

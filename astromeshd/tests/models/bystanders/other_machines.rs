@@ -6,7 +6,7 @@ use super::scene::{
 use crate::support::{Reports, TestNode, eventually, header_map, post_json, post_with, settle};
 use lab::Link;
 use lab::servers::known_errors::KnownError;
-use lab::servers::raw::Step;
+use lab::servers::raw::{Step, answer};
 use serde_json::json;
 use std::slice::from_ref;
 use std::time::Duration;
@@ -48,6 +48,38 @@ async fn requests_wait_for_the_other_machine_until_it_is_gone() {
                 "{}",
                 node.name()
             );
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_fallback_of_one_machine_answers_also_when_the_retry_budget_is_empty() {
+    with_trusted_tls(async |tls| {
+        let servers = [Server::local("own").await, Server::local("other").await];
+        let paid = Server::paid(tls).await;
+        let with_fallback = [servers[0].provider.clone(), paid.provider.clone()];
+        let nodes = mesh(&[&[], &with_fallback, from_ref(&servers[1].provider)]).await;
+        servers[0].set_breakdown(Some(vec![answer(503, r#"{"error":"full"}"#)]));
+        servers[1].set_breakdown(Some(vec![answer(500, r#"{"error":"failed"}"#)]));
+        for _ in 0..20 {
+            assert_eq!(
+                ask_many(&nodes[0], LUCKY, Form::Plain, 10).await,
+                ["paid"; 10]
+            );
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_of_models_has_the_entry_of_the_own_server() {
+    with_trusted_tls(async |tls| {
+        let (own, paid) = (Server::local("workstation").await, Server::paid(tls).await);
+        let nodes = mesh(&[&[], &[own.provider.clone(), paid.provider.clone()]]).await;
+        for node in &nodes {
+            let list = node.get_json("/v1/models").await;
+            assert_eq!(list["data"][0]["owned_by"], "workstation", "{list}");
         }
     })
     .await;

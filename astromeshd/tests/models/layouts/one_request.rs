@@ -94,10 +94,10 @@ impl Scenario for OneRequest {
             },
             // The gateway does not learn that these are the same service.
             Difference {
-                name: "each node asks its own fallback, and the last attempt asks one again",
+                name: "each node asks its own fallback",
                 expected: |it, layout| {
                     (it.variant == Variant::FallbackRefuses && layout != Layout::OneNode)
-                        .then_some(("second", [1, 2, 3], 10..17))
+                        .then_some(("second", [1, 2, 2], 10..17))
                 },
             },
             // The client's node remembers a client that has left only for another node, and only until the head of the response. The node

@@ -134,6 +134,17 @@ impl Scenario for Series {
                 })
             },
         },
+        // Each node tests its restarting server once a second, with the next request that reaches it.
+        Difference {
+            name: "two nodes test their servers with different requests",
+            expected: |it, layout| {
+                let applies = (it.variant, it.fault) == (Variant::Both, Proxy(502));
+                (applies && layout != Layout::OneNode).then(|| Counts {
+                    runs: 23..=26,
+                    ..it.expected()
+                })
+            },
+        },
     ];
 
     fn all(has_fallback: bool) -> Vec<Self> {
