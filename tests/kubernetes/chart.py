@@ -248,7 +248,6 @@ class Chart(unittest.TestCase):
             ({"roles": {"worker": {"storage": {"size": "10GB"}}}}, "size"),
             ({"meshName": "two words"}, "meshName"),
             ({"roles": {"full": {"replicas": 0}}}, "no role has replicas"),
-            ({"plainManifest": True, "key": {"acceptPlain": False}}, "secretName"),
             ({"plainManifest": True, **ALL_ROLES}, "only the role full"),
             ({"agents": {"a": {}}, "agentsConfigMap": "mine"}, "use one of them"),
             ({"ingress": {"enabled": True, "host": "a.example"}}, "set key.secretName"),

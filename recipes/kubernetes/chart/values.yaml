@@ -137,7 +137,8 @@ podDisruptionBudget:
   enabled: true
 
 # With true, the chart renders objects that can be applied over recipes/kubernetes/maia.yaml and edited by hand: a StatefulSet whose selector
-# has no role, and no restart after a change of the configuration. Only the role full may have replicas.
+# has no role, and no restart after a change of the configuration. Only the role full may have replicas. By default, it has the Secret maia-key
+# and volumes.
 plainManifest: false
 
 # Each node

@@ -19,6 +19,13 @@ The roles that have pods, as a YAML map. Each has the values of the chart with i
 `role`, the `name` of its objects, their `labels`, and the `selector` of its pods.
 */}}
 {{- define "astromesh.roles" -}}
+{{- /* The plain manifest makes the safe choices for its user. */}}
+{{- if and .Values.plainManifest (not (or .Values.key.secretName .Values.key.acceptPlain)) }}
+{{- $_ := set .Values.key "secretName" "maia-key" }}
+{{- end }}
+{{- if and .Values.plainManifest (not (kindIs "bool" .Values.storage.persistent)) }}
+{{- $_ := set .Values.storage "persistent" true }}
+{{- end }}
 {{- $roles := dict }}
 {{- $mesh := include "astromesh.name" . }}
 {{- range $role, $own := .Values.roles }}
