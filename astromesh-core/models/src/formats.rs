@@ -4,3 +4,4 @@ pub(crate) mod answer;
 pub(crate) mod api_format;
 pub(crate) mod names;
 pub(crate) mod request;
+pub(crate) mod software;

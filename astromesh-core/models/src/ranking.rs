@@ -10,8 +10,8 @@ pub(crate) mod vectors;
 
 use crate::formats::names::{self, NameMatch};
 use crate::formats::request::Wanted;
+use crate::formats::software::product;
 use crate::health::breaker::circuit::{Availability, covers};
-use crate::server::catalog::model_list::product;
 use astromesh_core::api::{Model, ModelServer, NodeServers};
 use astromesh_core::model_api::ModelApi;
 use maia::selector::MAX_SLOTS;

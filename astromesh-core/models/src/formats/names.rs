@@ -4,7 +4,7 @@
 //! other nodes, whose servers are unknown.
 
 use crate::formats::request::Wanted;
-use crate::server::catalog::model_list::product;
+use crate::formats::software::product;
 use astromesh_core::api::{MATCH_HEADER, Model, ModelServer};
 use hyper::header::{HeaderMap, HeaderValue};
 

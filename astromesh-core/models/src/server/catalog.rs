@@ -6,6 +6,7 @@ pub(crate) mod published_fields;
 pub(crate) mod refresh;
 
 use crate::formats::names;
+use crate::formats::software;
 use crate::server::catalog::model_list::{KnownModels, LastNames, ListError};
 use crate::server::catalog::model_states::ModelStates;
 use crate::server::endpoint::Endpoint;
@@ -188,7 +189,7 @@ impl Catalog {
     fn product_of(&self, models: &[Model]) -> &'static Product {
         match self.endpoint.settings.kind {
             ProviderKind::Ollama => Product::ollama(),
-            _ => model_list::product(models),
+            _ => software::product(models),
         }
     }
 

@@ -4,8 +4,9 @@
 
 use crate::Models;
 use crate::choosing_servers::sets::FoundServer;
+use crate::formats::software::product;
 use crate::sending::Provider;
-use crate::server::catalog::model_list::{self, product};
+use crate::server::catalog::model_list;
 use crate::server::endpoint::client::ProviderClient;
 use crate::server::endpoint::no_answer::NoAnswerKind;
 use astromesh_core::api::Model;

@@ -1,10 +1,11 @@
 //! The models of one provider, as its own list last said.
 
+use crate::formats::software::product;
 use crate::server::catalog::published_fields;
 use astromesh_core::api::Model;
 use astromesh_core::clock;
 use astromesh_core::json_tree;
-use astromesh_core::model_api::model_servers::{Product, is_temporary};
+use astromesh_core::model_api::model_servers::is_temporary;
 use astromesh_router::are_names_expired;
 use hyper::body::Bytes;
 use jiff::Timestamp;
@@ -222,22 +223,6 @@ where
         models.retain(|model| running.models.iter().any(|it| it.name == model.id));
     }
     models
-}
-
-/// The program that has these models.
-pub(crate) fn product(models: &[Model]) -> &'static Product {
-    let owner = |model: &Model| {
-        let meta = model.more.get("meta");
-        // llama-swap lists the models of its peers with the owners that those name. (`peerCatalogRecord` in `internal/server/api.go`)
-        match meta.is_some_and(|meta| meta["llamaswap"]["type"] == "peer") {
-            true => Product::of_owner("llama-swap"),
-            false => Product::of_owner(&model.owned_by),
-        }
-    };
-    // The names in the settings come first, and have the provider as their owner.
-    let is_from_settings = |model: &&Model| model.created == 0 && owner(model).owners.is_empty();
-    let first = models.iter().find(|model| !is_from_settings(model));
-    first.map_or(Product::of_owner(""), owner)
 }
 
 /// Returns an entry for a list of models, with the fields of both APIs.

@@ -73,7 +73,7 @@ async fn ask(daemon: &Daemon, client: &str, method: Method, path: &str, body: Bo
     let address = |text: &str| text.parse().expect("an address");
     let client = ClientAddr::new(address(client), address("10.0.0.1:8000"));
     let request = Request::builder().method(method).uri(path);
-    let request = request.header("host", "x").body(body);
+    let request = request.header("host", "x:8000").body(body);
     let response = Arc::clone(&daemon.app).handle(&client, request.expect("it is valid"));
     let body = read_bounded(response.await.into_body(), 1_000_000).await;
     String::from_utf8(body.expect("it is short").to_vec()).expect("it is text")
