@@ -3,7 +3,7 @@
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// Returns the schema of a body, and adds the named schemas to which it refers.
 pub(super) type SchemaOf = fn(&mut Schemas) -> Value;
@@ -32,7 +32,8 @@ impl Schemas {
         let settings = SchemaSettings::draft2020_12()
             .with(|settings| settings.definitions_path = "/components/schemas".into())
             .with_transform(no_booleans)
-            .with_transform(RecursiveTransform(plain_description));
+            .with_transform(RecursiveTransform(plain_description))
+            .with_transform(RecursiveTransform(constants_as_enum));
         Self {
             reading: settings.clone().for_deserialize().into_generator(),
             writing: settings.for_serialize().into_generator(),
@@ -47,6 +48,25 @@ impl Schemas {
         }
         all
     }
+}
+
+/// Turns a choice of constants into an `enum`, and lists their meanings in its description. The clients of openapi-python-client
+/// accept only the first constant of a `oneOf`.
+fn constants_as_enum(schema: &mut Schema) {
+    let Some(Value::Array(variants)) = schema.get("oneOf") else {
+        return;
+    };
+    let names: Option<Vec<&str>> = variants.iter().map(|it| it["const"].as_str()).collect();
+    let Some(names) = names else { return };
+    let summary = schema.get("description").and_then(Value::as_str);
+    let mut description = format!("{}\n", summary.unwrap_or_default());
+    for (name, variant) in names.iter().zip(variants) {
+        let meaning = variant["description"].as_str().unwrap_or_default();
+        description += &format!("\n- `{name}`: {meaning}");
+    }
+    *schema = json!({"type": "string", "enum": names, "description": description})
+        .try_into()
+        .expect("an object is a schema");
 }
 
 /// Turns a doc comment into a text for readers who do not know Rust.
