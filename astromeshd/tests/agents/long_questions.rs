@@ -88,7 +88,7 @@ async fn the_client_is_not_blamed_for_other_causes() {
             500,
             403,
             "The token limit of this key is reached.",
-            503,
+            502,
         ),
         ("a timeout", 500, 504, "The request took too long.", 504),
     ] {
