@@ -1,5 +1,5 @@
 //! Which requests go to the node or the server with the lowest cost, and what that is made of. Long prompts do. Short ones do if the
-//! requests in flight would mislead: a server has a long backlog or a full context, is slow, or shares its node with the server of another model.
+//! requests in flight would mislead: a server has a long backlog or a full context, is slow, or shares its node with agents or the server of another model.
 
 use crate::ModelRequest;
 use astromesh_core::api::PromptQuote;

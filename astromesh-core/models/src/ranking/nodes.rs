@@ -34,6 +34,8 @@ pub(crate) struct NodeRanks {
     pub(crate) vectors: Arc<VectorSources>,
     /// The nodes that have a server with the model, and one without it.
     pub(crate) mixed: Arc<Vec<NodeId>>,
+    /// The nodes that have a server with the model, and agents.
+    pub(crate) with_agents: Arc<Vec<NodeId>>,
     /// Whether a server with the model has shown that its slots share one context.
     pub(crate) has_shared_context: bool,
     /// Whether one of the nodes has a fallback.
@@ -78,6 +80,8 @@ impl NodeRanks {
                 .next()
                 .is_some_and(|first| matches.any(|other| other != first))
         });
+        let with_agents = (others.lists())
+            .filter(|(id, node, _)| !node.agents.is_empty() && by_node[*id].is_some());
         let mut servers = others.lists().flat_map(|(_, node, _)| &node.models);
         Self {
             has_shared_context: servers.any(|server| {
@@ -87,6 +91,7 @@ impl NodeRanks {
                 .any(|server| server.fallback),
             mixed: Arc::new(mixed.map(|(id, ..)| id.clone()).collect()),
             best_present_name: names.clone().min(),
+            with_agents: Arc::new(with_agents.map(|(id, ..)| id.clone()).collect()),
             best_name: names.chain(removed).min(),
             vectors: match wanted.api.makes_vectors() {
                 true => {

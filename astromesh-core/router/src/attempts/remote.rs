@@ -60,8 +60,11 @@ impl<T: Target> Attempts<'_, T> {
             // The next attempt replaces them in the request.
             trace_headers: traces
                 .map(|traces| TraceHeaders::of(&self.request.head.headers, Some(traces))),
-            in_flight: InFlight::new(&self.dispatcher.forwarder, node.load)
-                .with_member(&id, node.url()),
+            in_flight: InFlight::new(&self.dispatcher.forwarder, node.load).with_member(
+                &id,
+                node.url(),
+                self.job.service,
+            ),
             slot,
         };
         let connections = self.dispatcher.network.connections(node.url());

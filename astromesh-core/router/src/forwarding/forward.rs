@@ -5,7 +5,7 @@ use crate::health::health_check::HealthChecks;
 use crate::network::Network;
 use crate::request::headers;
 use crate::request::rejection::ran_nothing;
-use astromesh_core::config::settings::HttpLimits;
+use astromesh_core::config::settings::{HttpLimits, Service};
 use astromesh_core::http::cut_off::CutOff;
 use astromesh_core::http::response::{Response, is_stream};
 use astromesh_core::http::unforwarded_fields::is_coded;
@@ -48,6 +48,8 @@ pub(crate) struct Forwarder {
     network: Arc<Network>,
     health: Arc<HealthChecks>,
     liveness: LivenessChecks,
+    /// Counts the requests in flight to other nodes that are for no model.
+    pub(crate) runs: Arc<MemberLoad>,
 }
 
 impl Forwarder {
@@ -62,6 +64,7 @@ impl Forwarder {
             network: Arc::clone(network),
             health: Arc::clone(health),
             liveness,
+            runs: Arc::default(),
         }
     }
 
@@ -84,6 +87,8 @@ pub(crate) struct InFlight {
     pub(crate) forwarder: Arc<Forwarder>,
     /// The node that runs the request, if it is another one.
     member: Option<AskedNode>,
+    /// Its part of [`Forwarder::runs`].
+    run: Option<RequestGuard>,
 }
 
 impl InFlight {
@@ -93,6 +98,7 @@ impl InFlight {
             permits: [None, None],
             forwarder: Arc::clone(forwarder),
             member: None,
+            run: None,
         }
     }
 
@@ -100,8 +106,9 @@ impl InFlight {
         &self.forwarder.context.settings.limits
     }
 
-    pub(crate) fn with_member(mut self, id: &NodeId, url: &Url) -> Self {
+    pub(crate) fn with_member(mut self, id: &NodeId, url: &Url, service: Service) -> Self {
         self.forwarder.health.end_pause();
+        self.run = (service != Service::Inference).then(|| self.forwarder.runs.begin());
         self.member = Some(AskedNode::new(id, url));
         self
     }

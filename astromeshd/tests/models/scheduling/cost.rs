@@ -153,6 +153,57 @@ async fn the_requests_of_a_node_s_other_server_are_no_load() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_runs_of_a_node_s_agent_are_no_load() {
+    for (kib, called) in [8, 0]
+        .into_iter()
+        .flat_map(|kib| [0, 1, 2].map(|it| (kib, it)))
+    {
+        let mesh = Mesh::with_slots(2, &[32, 32]).await;
+        // All runs of a session go to one node. The first gateway has sent them, and the second one has not.
+        let mut hosts = BTreeSet::new();
+        for number in 0..12 {
+            let name = format!("run {number}");
+            let test = json!({"name": name, "seconds": 100});
+            let run = json!({"query": name, "session_id": "one", "test": test});
+            drop(send(&mesh.gateways[0], post("/v1/agents/coder/run", &run)));
+            hosts.insert(mesh.arrival(&name).await.server);
+        }
+        assert_eq!(hosts.len(), 1);
+        super::pause(3.0).await;
+        let host = mesh.nodes.iter().find(|it| hosts.contains(it.name()));
+        let called = [&mesh.gateways[0], &mesh.gateways[1], host.unwrap()][called];
+        let mut servers = String::new();
+        for number in 0..8 {
+            let name = number.to_string();
+            let messages = json!([message("user", &name, kib)]);
+            drop(send(called, chat(&name, 100.0, &messages)));
+            servers += &mesh.arrival(&name).await.server;
+        }
+        let case = format!("{kib} KiB at {}: {servers}", called.name());
+        assert_eq!(servers.matches('a').count(), 4, "{case}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_chats_beside_idle_agents_seldom_ask_for_quotes() {
+    let mesh = Mesh::with_slots(2, &[32, 32]).await;
+    for number in 0..8 {
+        drop(mesh.send(1, Model, &format!("other gateway {number}"), 100.0));
+    }
+    super::pause(3.0).await;
+    let start = Instant::now();
+    for number in 0..40 {
+        let name = number.to_string();
+        drop(mesh.send(0, Model, &name, 100.0));
+        mesh.arrival(&name).await;
+    }
+    let rounds = super::counted(&mesh, &["/quote"]).await;
+    let count = |line: &String| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
+    let quotes: u64 = rounds.iter().map(count).sum();
+    assert!(quotes <= 2 * (seconds_since(start) + 1), "{rounds:?}");
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn conversations_find_their_servers_after_a_rolling_restart_of_the_nodes() {
     let mut mesh = Mesh::with_slots(1, &[8; 3]).await;

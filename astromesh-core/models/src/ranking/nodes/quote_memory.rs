@@ -3,8 +3,14 @@
 use crate::ranking::cost::RecentPrompts;
 use crate::ranking::remembered::Remembered;
 use maia::{Name, NodeId};
+use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often a short prompt pays a round trip to learn whether the load of a node is for its model.
+const LOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct QuoteMemory {
@@ -20,4 +26,18 @@ pub(crate) struct ModelMemory {
     pub(crate) is_uneven: AtomicBool,
     /// Whether they showed a slow node. The few fast ones may then be anywhere, so all are asked.
     pub(crate) has_slow_node: AtomicBool,
+    last_load_check: Mutex<Option<Instant>>,
+}
+
+impl ModelMemory {
+    /// Whether the present request is to ask what the nodes are busy with. If they have other work, the quotes are uneven, and
+    /// each request asks from then on.
+    pub(crate) fn take_load_check(&self) -> bool {
+        let mut last = self.last_load_check.lock();
+        let is_due = last.is_none_or(|last| last.elapsed() >= LOAD_CHECK_INTERVAL);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
 }
