@@ -71,6 +71,7 @@ part_tools() {
     fi
     if apt_tools haproxy; then
         pip_tool smg==1.13.0 || not_run 'the processor time of SMG: it cannot be installed from PyPI'
+        pip_tool vllm-router==0.2.0 pyzmq==27.3.0 msgpack==1.2.4 cbor2==6.4.1 || not_run 'the processor time of vllm-router: it cannot be installed from PyPI'
         step 'the benchmark of the gateway' target/release/proxy --chat-rounds 1
         apt_tools ip:iproute2 unshare:util-linux || true # the benchmark reports it
         step 'the benchmark of features' optional 'the benchmark of features: it needs namespaces and iproute2' benches/features/run.py --quick

@@ -3,10 +3,11 @@
 //! The speed of a shared machine changes within seconds. So all proxies run at once and get load in turns, and only the turns of one
 //! round are compared with each other.
 
+use super::haproxy;
 use super::http_client::HttpClient;
 use super::process::GatewayProcess;
+use super::routers::Router;
 use super::workloads::{SHORT_CHAT, STREAM, TOKEN_INTERVAL, TOKENS, WORKLOADS, Workload};
-use super::{haproxy, smg};
 use benches::stand_in::{Behaviour, StandIn};
 use benches::{machine, quantile};
 use std::net::SocketAddr;
@@ -35,11 +36,11 @@ struct Turn {
     first_byte_ms: Vec<f64>,
 }
 
-/// Measures HAProxy, SMG and each of the named `programs` for the given number of `rounds`. Returns Markdown tables. With `only`, it measures just the
+/// Measures HAProxy, the `routers` and each of the named `programs` for the given number of `rounds`. Returns Markdown tables. With `only`, it measures just the
 /// processor time of the workloads whose name has this text.
 pub(crate) fn measure(
     haproxy: &Path,
-    smg: Option<&Path>,
+    routers: &[(&Router, PathBuf)],
     programs: &[(String, PathBuf)],
     rounds: usize,
     only: Option<&str>,
@@ -52,8 +53,8 @@ pub(crate) fn measure(
     let servers = [behaviour; 2].map(|behaviour| StandIn::start(0, behaviour));
     let servers = servers.each_ref().map(|server| server.address);
     let mut routes = vec![through_haproxy(haproxy, "HAProxy", &servers)];
-    if let Some(program) = smg {
-        routes.push(through_smg(program, &servers));
+    for (router, program) in routers {
+        routes.push(through_router(router, program, &servers));
     }
     for (build, program) in programs {
         routes.push(through_node(program, format!("a node{build}"), &servers));
@@ -210,11 +211,11 @@ fn through_haproxy(program: &Path, name: &str, servers: &[SocketAddr]) -> Route 
     }
 }
 
-fn through_smg(program: &Path, servers: &[SocketAddr]) -> Route {
-    let (address, process) = smg::start(program, THREADS, servers);
+fn through_router(router: &Router, program: &Path, servers: &[SocketAddr]) -> Route {
+    let (address, process) = router.start(program, THREADS, servers);
     wait_for_model(address);
     Route {
-        name: "SMG".to_owned(),
+        name: router.name.to_owned(),
         address,
         proxies: vec![process],
     }

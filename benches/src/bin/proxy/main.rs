@@ -1,5 +1,5 @@
-//! Compares `astromeshd` with HAProxy, each in front of the same stand-ins for model servers. The requests also go through SMG, if
-//! `smg` is on the `PATH`.
+//! Compares `astromeshd` with HAProxy, each in front of the same stand-ins for model servers. The requests also go through SMG and
+//! vllm-router, if they are on the `PATH`.
 //!
 //! It starts the `astromeshd` in its own folder, so run `cargo build --release --bins` first. It prints Markdown tables.
 #![expect(clippy::print_stdout, reason = "the program prints a table")]
@@ -9,7 +9,7 @@ mod chats;
 mod haproxy;
 mod http_client;
 mod process;
-mod smg;
+mod routers;
 mod workloads;
 
 use argh::FromArgs;
@@ -17,7 +17,7 @@ use benches::machine;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Compare astromeshd with HAProxy and SMG, in front of the same stand-ins.
+/// Compare astromeshd with HAProxy, SMG and vllm-router, in front of the same stand-ins.
 #[derive(FromArgs)]
 struct Options {
     /// number of rounds (7)
@@ -52,14 +52,20 @@ fn main() -> ExitCode {
         }
         programs.push((format!(" of {}", other.display()), other));
     }
-    let smg = smg::program();
-    if smg.is_none() {
-        eprintln!("SMG is left out, because it is not on the PATH: run `pip install smg`");
+    let mut routers = Vec::new();
+    for router in &routers::ROUTERS {
+        match router.program() {
+            Some(program) => routers.push((router, program)),
+            None => eprintln!(
+                "{} is left out, because it is not on the PATH: run `pip install {}`",
+                router.name, router.package
+            ),
+        }
     }
     println!("{}\n", machine::heading());
     let tables = chats::measure(
         &haproxy,
-        smg.as_deref(),
+        &routers,
         &programs,
         options.chat_rounds,
         options.chat_request.as_deref(),
