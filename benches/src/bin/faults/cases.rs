@@ -122,7 +122,13 @@ pub(crate) fn all() -> Vec<Case> {
         case(
             "gateway-overload",
             "a gateway with a key and 5 % of a core gets three times what it can forward",
-            overload::gateway,
+            overload::one_token,
+        )
+        .alone(),
+        case(
+            "gateway-overload-answers",
+            "the same with answers of 200 tokens",
+            overload::real_answers,
         )
         .alone(),
         case("short-timers", short_timers, fifty::short_timers)

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const NODES: usize = 8;
 
-/// So many clients keep the gateway busy without overloading it.
-const STEADY_CLIENTS: usize = 48;
+/// The time for each token of an answer.
+const TOKEN_GAP: Duration = Duration::from_millis(20);
 
 /// How long a client waits.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -26,8 +26,17 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The beginning of each phase is not counted.
 const WARM_UP: Duration = Duration::from_secs(5);
 
-/// An answer that takes longer is slow. The processor quota alone can delay an answer by several times the usual latency.
+/// An answer that takes so much longer than its tokens is slow. The processor quota alone can delay an answer by several times the usual latency.
 const SLOW: Duration = Duration::from_secs(1);
+
+/// The clients of a gateway.
+#[derive(Clone)]
+struct Clients {
+    client: Client,
+    url: Url,
+    /// The length of each answer.
+    tokens: u32,
+}
 
 /// A request that has ended.
 struct Finished {
@@ -38,7 +47,17 @@ struct Finished {
     is_refused: bool,
 }
 
-pub(super) async fn gateway(run: CaseRun) -> CaseResult {
+/// The hardest case: a rejection costs the gateway almost as much as an answer.
+pub(super) async fn one_token(run: CaseRun) -> CaseResult {
+    gateway(run, 1, 48).await
+}
+
+pub(super) async fn real_answers(run: CaseRun) -> CaseResult {
+    gateway(run, 200, 80).await
+}
+
+/// So many `steady_clients` keep the gateway busy without overloading it.
+async fn gateway(run: CaseRun, tokens: u32, steady_clients: usize) -> CaseResult {
     let group = Cgroup::with_processor_percent(5)?;
     let key = Key::generate().expose();
     let mut daemons = vec![start(&run, &key, "gateway", &[], "").await];
@@ -46,6 +65,7 @@ pub(super) async fn gateway(run: CaseRun) -> CaseResult {
     let mut servers = Vec::new();
     for number in 0..NODES {
         let server = Server::start(Kind::Vllm, 1_000).await;
+        server.engine.set_token_gap(TOKEN_GAP);
         let provider = server.provider("gpu", "");
         daemons.push(start(&run, &key, &format!("node-{number}"), &[&url], &provider).await);
         servers.push(server);
@@ -54,21 +74,25 @@ pub(super) async fn gateway(run: CaseRun) -> CaseResult {
     sleep(WARM_UP).await;
     group.take(daemons[0].pid());
 
-    let client = Client::new(PATIENCE);
+    let clients = Clients {
+        client: Client::new(PATIENCE),
+        url,
+        tokens,
+    };
     let length = run.seconds(35, 20);
-    let capacity = answers_per_second(&keep_busy(&client, &url, length).await, length);
-    let surplus = offer(&client, &url, 1.5 * capacity, length)
+    let capacity = answers_per_second(&keep_busy(&clients, steady_clients, length).await, length);
+    let surplus = offer(&clients, 1.5 * capacity, length)
         .await
         .join_all()
         .await;
     // The next overload meets a gateway that has stopped shedding load.
-    offer(&client, &url, capacity / 4.0, WARM_UP)
+    offer(&clients, capacity / 4.0, WARM_UP)
         .await
         .join_all()
         .await;
-    let overload = offer(&client, &url, 3.0 * capacity, length).await;
+    let overload = offer(&clients, 3.0 * capacity, length).await;
     let end = Instant::now();
-    let afterwards = offer(&client, &url, capacity / 4.0, PATIENCE)
+    let afterwards = offer(&clients, capacity / 4.0, PATIENCE)
         .await
         .join_all()
         .await;
@@ -76,7 +100,7 @@ pub(super) async fn gateway(run: CaseRun) -> CaseResult {
 
     let affected = afterwards
         .iter()
-        .filter(|it| !it.is_answered || it.ended - it.sent > SLOW);
+        .filter(|it| !it.is_answered || it.ended - it.sent > SLOW + tokens * TOKEN_GAP);
     let recovery = affected.map(|it| it.sent - end).max().unwrap_or_default();
     let goodput = |requests| 100.0 * answers_per_second(requests, length) / capacity;
     let lost = overload
@@ -137,10 +161,16 @@ async fn start(
 }
 
 /// Sends a new prompt of 8 kB, which is long enough for quotes.
-async fn chat(client: Client, url: Url) -> Finished {
+async fn chat(clients: Clients) -> Finished {
+    let Clients {
+        client,
+        url,
+        tokens,
+    } = clients;
     let prompt = format!("{} {}", Rng::random().draw(), "text ".repeat(1_600));
     let messages = json!([{"role": "user", "content": prompt}]);
-    let body = json!({"model": "m", "stream": true, "messages": messages, "test": {"tokens": 1}});
+    let body =
+        json!({"model": "m", "stream": true, "messages": messages, "test": {"tokens": tokens}});
     let request = Request::post("/v1/chat/completions").body(full(body.to_string()));
     let sent = Instant::now();
     let answer = client
@@ -159,28 +189,26 @@ async fn chat(client: Client, url: Url) -> Finished {
 }
 
 /// Each client sends its next request when it has an answer.
-async fn keep_busy(client: &Client, url: &Url, length: Duration) -> Vec<Finished> {
+async fn keep_busy(clients: &Clients, count: usize, length: Duration) -> Vec<Finished> {
     let end = Instant::now() + length;
-    let mut requests: JoinSet<_> = (0..STEADY_CLIENTS)
-        .map(|_| chat(client.clone(), url.clone()))
-        .collect();
+    let mut requests: JoinSet<_> = (0..count).map(|_| chat(clients.clone())).collect();
     let mut finished = Vec::new();
     while let Some(request) = requests.join_next().await {
         finished.push(request.expect("a client does not panic"));
         if Instant::now() < end {
-            requests.spawn(chat(client.clone(), url.clone()));
+            requests.spawn(chat(clients.clone()));
         }
     }
     finished
 }
 
 /// Sends so many requests a second, whatever the answers are. Returns when the last one is sent.
-async fn offer(client: &Client, url: &Url, rate: f64, length: Duration) -> JoinSet<Finished> {
+async fn offer(clients: &Clients, rate: f64, length: Duration) -> JoinSet<Finished> {
     let start = Instant::now();
     let mut requests = JoinSet::new();
     for number in 0..(rate * length.as_secs_f64()) as u32 {
         sleep_until(start + Duration::from_secs_f64(f64::from(number) / rate)).await;
-        requests.spawn(chat(client.clone(), url.clone()));
+        requests.spawn(chat(clients.clone()));
     }
     requests
 }
