@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import re
 from dataclasses import dataclass, field
 from functools import partial
@@ -24,6 +25,8 @@ class Backend:
     # Whether a Maia node gets the slots as `parallel`.
     needs_parallel: bool = True
     is_ollama: bool = False
+    # How fast it is, as a share of the fastest one. Only HAProxy can be told that.
+    speed: float = 1
 
 
 class Balancer(Protocol):
@@ -70,7 +73,7 @@ class Maia:
 
 @dataclass(frozen=True)
 class HaProxy:
-    """Each server has its slots as `maxconn` and as its weight, so further requests wait in HAProxy's queue."""
+    """Each server has its slots as `maxconn`, so further requests wait in HAProxy's queue. Its weight is its slots times its speed."""
 
     rules: tuple[str, ...]
 
@@ -80,7 +83,7 @@ class HaProxy:
                 *("global", "maxconn 1000", "defaults", "mode http", "option http-no-delay"),
                 *(f"timeout {name} 300s" for name in ("connect", "client", "server", "queue")),
                 *("listen models", f"bind {HOST}:{port}", *self.rules),
-                *(f"server s{it.port} {HOST}:{it.port} maxconn {it.slots} weight {it.slots}" for it in backends),
+                *(f"server s{it.port} {HOST}:{it.port} maxconn {it.slots} weight {math.ceil(it.slots * it.speed)}" for it in backends),
             ]
             file = Path(f"haproxy-{port}.cfg").resolve()
             file.write_text("\n".join(lines) + "\n")
@@ -182,9 +185,11 @@ SETTINGS: dict[str, dict[str, Balancer]] = {
         "unshared cache": Smg(CACHE_AWARE),
         "prefix_hash": Smg(("--policy", "prefix_hash")),
         "power_of_two": Smg(("--policy", "power_of_two", "--power-of-two-load-metric", "least_requests")),
+        "expected wait": Smg(("--policy", "least_load")),
     },
     "vllm-router": {
         KV_AWARE: VllmRouter(("--policy", "kv_aware", "--kv-aware-completion-history")),
         "tuned cache": VllmRouter(("--policy", "cache_aware", "--cache-threshold", "0.5", "--balance-abs-threshold", "8")),
+        "least_load": VllmRouter(("--policy", "least_load")),
     },
 }

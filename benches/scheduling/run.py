@@ -28,6 +28,9 @@ from workloads import WORKLOADS
 
 TRIAL_TIMEOUT_SECONDS = 900
 
+# Nodes measure servers by the real clock, and ignore very short times. A quicker run would hide a slow server from them.
+MAX_SPEED_WITH_SLOW_MACHINE = 4
+
 
 def positive(text: str) -> int:
     if int(text) < 1:
@@ -45,7 +48,7 @@ def parse_options() -> argparse.Namespace:
     add("--workloads", nargs="+", choices=list(WORKLOADS), help="(all with mocks, or with --model all with real servers)")
     add("--trace", metavar="FILE", default="", help="requests in the format of Mooncake; without them, the workloads that replay them are left out")
     add("--trace-seconds", type=positive, default=1200, help="how much of the trace is sent (%(default)s)")
-    add("--speed", type=positive, default=8, help="how many times as fast as the real time the workloads with GPUs run (%(default)s)")
+    add("--speed", type=positive, default=4, help="how many times as fast as the real time the workloads with GPUs run (%(default)s)")
     add("--model", metavar="GGUF", help="the file of tiny_model.py, for the workloads with ollama and llama-server from the PATH")
     add("--conversations", type=positive, default=16, help="how many conversations the clients of real servers have (%(default)s)")
     add("--gateways", nargs="+", type=positive, default=[1, 4, 8], help="numbers of gateways (1 4 8)")
@@ -91,6 +94,9 @@ def plan(options: argparse.Namespace, pace_folder: str) -> list[Trial]:
         sys.exit(f"cannot find the trace {options.trace}: name a file with --trace")
     if not workloads:
         sys.exit("no workload is left to run")
+    unequal = [name for name in workloads if WORKLOADS[name].has_slow_machine()]
+    if unequal and options.speed > MAX_SPEED_WITH_SLOW_MACHINE:
+        sys.exit(f"--speed {options.speed} is too quick for nodes to measure the servers of {unequal[0]}: use at most {MAX_SPEED_WITH_SLOW_MACHINE}")
     timings = dict.fromkeys(workloads, (options.seconds, "", 1))
     for name in workloads:
         if WORKLOADS[name].needs_trace:

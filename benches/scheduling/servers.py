@@ -174,7 +174,7 @@ class MockServers:
         for machine in machines:
             publisher = Publisher() if self.has_kv_events else None
             self.mocks.append(Mock(Engine(machine, self.speed, publisher.publish if publisher else None), self.chats, publisher))
-        backends = [Backend(next(ports), machine.slots, needs_parallel=machine.needs_parallel) for machine in machines]
+        backends = [Backend(next(ports), machine.slots, needs_parallel=machine.needs_parallel, speed=1 / machine.slowdown) for machine in machines]
         for mock, backend in zip(self.mocks, backends, strict=True):
             await asyncio.start_server(mock.serve, HOST, backend.port, limit=2**20)
         return backends

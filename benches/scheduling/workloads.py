@@ -82,7 +82,7 @@ def message(role: str, content: str) -> Messages:
     return [{"role": role, "content": content}]
 
 
-async def trace(clients: Clients, share: float = 0.5) -> None:
+async def trace(clients: Clients, share: float) -> None:
     """This share of the conversations of the trace, as streams. The first fifth of the time fills the caches."""
     requests = mooncake.read(Path(clients.trace), clients.seconds)
     # Mooncake rounds its times to 3 s. All prompts have the same first block, so the second one names the conversation.
@@ -268,6 +268,9 @@ class Workload:
     # The program that runs on each machine, in place of a mock.
     real_server: RealServer | None = None
 
+    def has_slow_machine(self) -> bool:
+        return any(machine.slowdown > 1 for machine in self.machines)
+
 
 def on_ollama(users: int) -> Workload:
     server = RealServer(OLLAMA, ("OLLAMA_CONTEXT_LENGTH=16384",))
@@ -282,11 +285,19 @@ def on_llama(title: str, context_tokens: int) -> Workload:
 
 # It caches a million tokens, and reads 10,000 in a second. A step takes 0.1 ms more for each answer, and 40 ns for each token of its prompt.
 GPU = Machine(64, 4_000_000, 40_000, answer_seconds=1e-4, context_seconds_per_byte=1e-8, needs_parallel=False)
-UNEQUAL_GPUS = [GPU, GPU, replace(GPU, slowdown=4), replace(GPU, slowdown=4)]
+
+
+def on_fleet(title: str, machines: list[Machine]) -> Workload:
+    """The trace, of which each GPU at full speed gets an eighth."""
+    share = sum(1 / machine.slowdown for machine in machines) / 8
+    return Workload(title, machines, partial(trace, share=share), FIRST_TOKEN, needs_trace=True, is_accelerated=True)
+
 
 WORKLOADS = {
-    "trace": Workload("production trace", [GPU] * 4, trace, FIRST_TOKEN, needs_trace=True, is_accelerated=True),
-    "unequal-gpus": Workload("unequal GPUs", UNEQUAL_GPUS, partial(trace, share=2.5 / 8), FIRST_TOKEN, needs_trace=True, is_accelerated=True),
+    "trace": on_fleet("production trace", [GPU] * 4),
+    "one-slow": on_fleet("one slow GPU among four", [GPU] * 3 + [replace(GPU, slowdown=3)]),
+    "two-generations": on_fleet("two generations of GPUs", [GPU] * 2 + [replace(GPU, slowdown=2.5)] * 2),
+    "small-cache": on_fleet("a small cache beside large ones", [GPU] * 3 + [replace(GPU, cache_bytes=GPU.cache_bytes / 4)]),
     "gpu-agents": Workload("agents on GPUs", [GPU] * 16, gpu_agents, FIRST_TOKEN, is_accelerated=True),
     "system-prompts": Workload("shared system prompts", [Machine(256, 90 * KIB)] * 8, system_prompts, CACHED, 75),
     "conversations": Workload("conversations", [Machine(256)] * 8, conversations, CACHED, 92),
