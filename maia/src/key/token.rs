@@ -2,7 +2,7 @@
 
 #![expect(clippy::disallowed_types, reason = "the caller reads the clock")]
 
-use super::{BASE32, Key, KeyId, Keys};
+use super::{BASE32, KeyId, Keys};
 use crate::values::error::Invalid;
 use crate::values::id::Label;
 use ring::hmac;
@@ -127,7 +127,7 @@ impl Keys {
         let (scopes, key) = (scopes.join("-"), self.last());
         let end = end.map(|end| format!(".{end}")).unwrap_or_default();
         let signed = format!("{PREFIX}.{name}.{scopes}.{}{end}", key.id());
-        let mac = hmac::sign(&signing_key(key), signed.as_bytes());
+        let mac = hmac::sign(&key.token_key, signed.as_bytes());
         let mac = BASE32.encode(mac.as_ref()).to_ascii_lowercase();
         Ok(format!("{signed}.{mac}"))
     }
@@ -166,7 +166,7 @@ impl Keys {
         let mac = BASE32.decode(mac.as_bytes()).ok()?;
         let key = self.iter().find(|key| {
             let is_named = key.id().to_string() == id;
-            is_named && hmac::verify(&signing_key(key), signed.as_bytes(), &mac).is_ok()
+            is_named && hmac::verify(&key.token_key, signed.as_bytes(), &mac).is_ok()
         })?;
         let expires = match end {
             Some(end) => Some(UNIX_EPOCH.checked_add(Duration::from_secs(end.parse().ok()?))?),
@@ -181,10 +181,6 @@ impl Keys {
             expires,
         })
     }
-}
-
-fn signing_key(key: &Key) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, &key.derive("client tokens"))
 }
 
 impl Scope {
@@ -243,6 +239,7 @@ impl FromStr for Scope {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key::Key;
 
     #[test]
     fn only_a_token_that_a_key_has_signed_is_valid() {
