@@ -16,6 +16,7 @@ use astromesh_mesh::QUEUES_CLOSED;
 use astromesh_telemetry::requests::Recorder;
 use hyper::{Request, StatusCode};
 use maia::selector::{Permit, ReplicaRequest};
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -58,7 +59,8 @@ impl<T: Target> Attempts<'_, T> {
         in_flight.permits = permits;
         let start = Instant::now();
         let admission = held.into_admission(slot);
-        let ran = target.run(request, admission).await;
+        // Unless it is pinned, `await` copies this large future.
+        let ran = pin!(target.run(request, admission)).await;
         let waited = start.elapsed();
         match ran {
             Ok(mut response) => {
