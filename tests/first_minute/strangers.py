@@ -134,9 +134,10 @@ def guest_starts():
     # The first node of a mesh has nobody to ask for the revocations. Any other one waits for them.
     hosts = {"hosts": f"127.0.0.1 localhost\n127.0.1.1 owner.example owner\n{FRIEND} friend owner.elsewhere.example\n"}
     key = "mkdir .astromesh; astromeshctl key new >.astromesh/mesh.key; export ASTROMESH_KEY_FILE=.astromesh/mesh.key"
+    admits = "No available node provides model"
     waits = "(?s)which tokens are revoked.*status 503"
     for seed, answer in {
-        "owner:8000": "status 404", "owner.example:8000": "status 404", "owner:8001": waits, "owner.elsewhere.example:8000": waits,
+        "owner:8000": admits, "owner.example:8000": admits, "owner:8001": waits, "owner.elsewhere.example:8000": waits,
     }.items():
         line = f"mount --bind hosts /etc/hosts; {key}; astromeshd --host {OWNER} --seed {seed} --seed friend:8000"
         yield Start(line, files=hosts, tells_guest=answer)

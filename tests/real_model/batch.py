@@ -41,9 +41,9 @@ def errors_for_other_machine() -> list[str]:
 
 def main() -> None:
     home = temporary_folder()
-    # Answers of one token keep the test short. So does a template without roles: only the last token or two of a prompt are new.
+    # Answers of one letter keep the test short. So does a template without roles: only the last token or two of a prompt are new.
     template = "{% for message in messages %}{{ message.content }}{% endfor %}"
-    server = [LLAMA_SERVER, str(SERVER_PORT), "--predict", "1", "--chat-template", template]
+    server = [LLAMA_SERVER, str(SERVER_PORT), "--grammar", "root ::= [a-z]", "--chat-template", template]
     start(server, SERVER_PORT, "/health")
     start([PROGRAMS / "astromeshd"], NODE_PORT, "/readyz", HOME=home)
     wait_for("the node has found the server", lambda: "smollm2" in get(NODE_PORT, "/v1/models")[1])
