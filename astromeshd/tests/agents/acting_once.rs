@@ -6,8 +6,8 @@
 use super::channels::{SECRET, send_to};
 use crate::program;
 use crate::support::{QUICK, client, eventually, folder_with_agent, header_map, post_with};
-use astromesh_core::http::Body;
-use futures_util::{StreamExt, stream};
+use astromesh_core::http::{Answer, Body};
+use futures_util::{FutureExt, StreamExt, stream};
 use http_body_util::{BodyStream, StreamBody};
 use hyper::{Method, Response};
 use lab::servers::scripted::{
@@ -123,7 +123,9 @@ impl Request {
             Entry::Stream => body["stream"] = json!(true),
             Entry::Background => body["background"] = json!(true),
             Entry::Channel => {
-                let answer = send_to(gateway, "shop", &body.to_string()).await;
+                let body = body.to_string();
+                let send = || send_to(gateway, "shop", &body).map(Some);
+                let answer = until_admitted(send).await?;
                 assert_eq!(answer.status, 202, "{}", answer.detail());
                 return None;
             }
@@ -133,8 +135,9 @@ impl Request {
             }
         }
         let (path, body) = ("/v1/agents/ana/run", Some(body.to_string().into_bytes()));
-        let answer = client().send(gateway, Method::POST, path, body).await;
-        String::from_utf8(answer.ok()?.body).ok()
+        let client = client();
+        let send = || (client.send(gateway, Method::POST, path, body.clone())).map(Result::ok);
+        String::from_utf8(until_admitted(send).await?.body).ok()
     }
 
     async fn submit_batch(&self, gateway: &Url) {
@@ -153,6 +156,23 @@ impl Request {
             json!({"input_file_id": id, "endpoint": "/v1/responses", "completion_window": "24h"});
         let batch: Result<Value, _> = client().post(gateway, "/v1/batches", &batch).await;
         batch.unwrap();
+    }
+}
+
+/// On a busy machine, the gateway sheds some of a burst. Such a request has not run, and its client sends it again.
+async fn until_admitted<F: Future<Output = Option<Answer>>>(
+    send: impl Fn() -> F,
+) -> Option<Answer> {
+    loop {
+        let answer = send().await?;
+        if answer.status != 503
+            || !answer
+                .detail()
+                .contains("more requests than it can forward")
+        {
+            return Some(answer);
+        }
+        sleep(Duration::from_secs(1)).await;
     }
 }
 

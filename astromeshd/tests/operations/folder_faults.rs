@@ -140,12 +140,12 @@ impl Machine {
         drop(timeout(wait, accepted).await);
 
         let carl = r#"{"client": "carl"}"#;
-        if let Ok(answer) = timeout(wait, node.post("/v1/mesh/revocations", carl)).await {
+        if let Some(answer) = receipt(node, "/v1/mesh/revocations", carl, wait).await {
             let receipt: RevocationReceipt = answer.json().unwrap();
             let is_confirmed = receipt.nodes[0].trouble.is_none();
             assert!(!is_confirmed || !self.files_with("carl").is_empty());
         }
-        drop(timeout(wait, forget(node, "carl")).await);
+        receipt(node, "/v1/mesh/deletion", carl, wait).await;
         let message = channels::send_to(&node.url, "chat", r#"{"query": "a message"}"#).await;
         assert_eq!(message.status, 202);
         member
@@ -154,7 +154,7 @@ impl Machine {
     /// Drains the node, and checks the receipt if it comes within `wait`.
     async fn drain(&self, node: &DaemonProcess, wait: Duration) {
         let drain = r#"{"node_id": "self", "drain": true, "persist": true, "reason": "bad GPU"}"#;
-        if let Ok(answer) = timeout(wait, node.post("/v1/mesh/drain", drain)).await {
+        if let Some(answer) = receipt(node, "/v1/mesh/drain", drain, wait).await {
             let is_stored = self.files_with("bad GPU").contains(&"drain.json".into());
             assert_eq!(answer.status == 200, is_stored, "{}", answer.detail());
         }
@@ -169,6 +169,17 @@ impl Machine {
         }
         trouble
     }
+}
+
+/// The response, if it comes within `wait`. The request stays open, because a busy node may not have begun with it.
+async fn receipt(
+    node: &DaemonProcess,
+    path: &'static str,
+    body: &str,
+    wait: Duration,
+) -> Option<Answer> {
+    let answer = timeout(wait, node.spawn_post(path, body)).await.ok()?;
+    Some(answer.unwrap().expect("the node answers"))
 }
 
 async fn forget(node: &DaemonProcess, client: &str) -> Option<String> {

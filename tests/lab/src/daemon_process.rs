@@ -133,6 +133,17 @@ impl DaemonProcess {
         answer.unwrap_or_else(|error| panic!("{}: {error}", self.name))
     }
 
+    /// Sends the request in a task of its own, so it stays open if the test stops waiting for it.
+    pub fn spawn_post(
+        &self,
+        path: &'static str,
+        body: &str,
+    ) -> tokio::task::JoinHandle<Option<Answer>> {
+        let (client, url) = (self.client.clone(), self.url.clone());
+        let body = Some(body.as_bytes().to_vec());
+        tokio::spawn(async move { client.send(&url, Method::POST, path, body).await.ok() })
+    }
+
     /// The status of this node, or `None` if it does not respond.
     pub async fn try_status(&self) -> Option<SystemStatus> {
         self.try_get("/v1/system/status").await?.json().ok()
