@@ -151,6 +151,8 @@ pub(super) fn runs(scene: &Plan) -> u64 {
         "hangs, Ollama" => 30,
         // Single runs cost between 5.6 and 7.9 s.
         "long prefills" => 12,
+        // Single runs cost between 0.2 and 0.5 s.
+        "full" => 12,
         _ => 1,
     }
 }
