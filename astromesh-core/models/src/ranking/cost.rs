@@ -29,7 +29,7 @@ pub(crate) struct Quoted<'a> {
 /// The rule for one request.
 pub(crate) struct Cost {
     pub(crate) rule: LowestCost,
-    /// Whether it would choose better than least connections for a short prompt, too.
+    /// Whether the quotes of other nodes would make it choose better than least connections for a short prompt, too.
     pub(crate) is_uneven: bool,
 }
 
@@ -147,7 +147,7 @@ impl Cost {
                 None => {}
             }
             is_uneven |= quote.backlog_bytes > LONG_BACKLOG
-                || quote.other_load > 0
+                || quote.other_load > 0 && !candidate.is_local
                 || quote.overfills_context;
         }
         is_uneven |= rule.has_slow_member();
@@ -158,7 +158,7 @@ impl Cost {
             } else {
                 rule.set_shared_prefix(shared_bytes);
             }
-        } else if !is_uneven {
+        } else if !is_uneven && quotes.iter().all(|it| it.quote.other_load == 0) {
             return None;
         }
         Some(Self { rule, is_uneven })

@@ -1,7 +1,7 @@
 //! What the cost of a request is made of in a whole mesh: caches, speeds, and the load of the right server.
 
-use super::mesh::{Mesh, Server, chat, post, send};
-use super::{Model, message, seconds_since, succeeded};
+use super::mesh::{Mesh, Server, chat, post, request, send};
+use super::{Agent, Model, message, seconds_since, succeeded};
 use crate::support::CHAT;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -182,6 +182,17 @@ async fn the_runs_of_a_node_s_agent_are_no_load() {
         let case = format!("{kib} KiB at {}: {servers}", called.name());
         assert_eq!(servers.matches('a').count(), 4, "{case}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_asks_nobody_about_its_own_runs() {
+    let mesh = Mesh::with_slots(1, &[32, 32]).await;
+    mesh.occupy("a", Agent, 100.0).await;
+    for number in 0..8 {
+        let name = number.to_string();
+        succeeded(send(&mesh.nodes[0], request(Model, &name, 0.1))).await;
+    }
+    assert_eq!(super::counted(&mesh, &["/quote"]).await, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
