@@ -63,15 +63,3 @@ async fn the_rules_decide_who_joins_leads_and_gets_requests() {
     us.choices_after("prod-eu is dead").await;
     us.choices_after("the leader is prod-us").await;
 }
-
-#[test]
-fn the_front_page_shows_lines_of_the_example() {
-    let (_, block) = include_str!("../../README.md")
-        .split_once("```rust\n")
-        .unwrap();
-    let (block, _) = block.split_once("```").unwrap();
-    let mut example = include_str!("../own_rules.rs").lines().map(str::trim);
-    for line in block.lines() {
-        assert!(example.any(|it| it == line.trim()), "{line}");
-    }
-}

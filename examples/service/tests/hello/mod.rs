@@ -51,8 +51,9 @@ async fn a_wrong_seed_is_named() {
 }
 
 #[test]
-fn the_program_is_in_the_readme() {
+fn the_program_is_in_both_readmes() {
     let example = include_str!("../../../hello.rs");
     let (_, program) = example.split_once(")]\n").expect("an attribute");
+    assert!(include_str!("../../../../README.md").contains(program));
     assert!(include_str!("../../../../maia/README.md").contains(program));
 }
