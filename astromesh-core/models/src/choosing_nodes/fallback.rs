@@ -1,8 +1,8 @@
 //! A paid fallback gets a request only when no own server in the mesh can still answer it.
 //!
 //! The node that chooses among the members decides that, because only it knows which of them have had the request. While another node with
-//! an own server is left, it has the chosen node hold its fallbacks back. The last such node uses its fallback as a single node would. If
-//! the request then has no answer, it goes to the fallbacks that were held back.
+//! an own server is left, or after the error of a server, it has the chosen node hold its fallbacks back. Otherwise that node uses its fallback
+//! as a single node would. If the request then has no answer, it goes to the fallbacks that were held back.
 //!
 //! A node of release 0.2.0 neither gives that order nor obeys it, and so pays as soon as its own servers have failed.
 
@@ -27,8 +27,12 @@ impl ModelTarget<'_> {
         // Such a request is meant for one server, which may be the fallback.
         let is_bound =
             self.request.provider.is_some() || self.request.conversation.stored.is_some();
-        let must_hold =
-            self.chooses_node && has_fallback && !is_bound && self.has_own_server_beside(node);
+        // A second error excuses the server of the first one. This node must learn of it at once, and not with the answer of a fallback.
+        let awaits_excuse = || !self.errors.lock().is_empty();
+        let must_hold = self.chooses_node
+            && has_fallback
+            && !is_bound
+            && (awaits_excuse() || self.has_own_server_beside(node));
         self.ledger.set_hold_fallback(must_hold);
     }
 

@@ -188,7 +188,9 @@ impl ModelTarget<'_> {
             return None;
         }
         let node = routed.answered_by()?;
-        if !self.errors.lock().is_empty() && self.models.is_from_fallback(node, &routed.response) {
+        // A fallback that was held back has an attempt of its own, of whose earlier errors only the ledger knows.
+        let has_failed = !self.errors.lock().is_empty() || self.ledger.failures() > 0;
+        if has_failed && self.models.is_from_fallback(node, &routed.response) {
             // No own server has done better, so the request may be the reason.
             self.record_server_error(node);
             return Some(node.clone());

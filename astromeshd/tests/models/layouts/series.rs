@@ -140,19 +140,7 @@ impl Scenario for Series {
             expected: |it, layout| {
                 let applies = (it.variant, it.fault) == (Variant::Both, Proxy(502));
                 (applies && layout != Layout::OneNode).then(|| Counts {
-                    runs: 22..=26,
-                    ..it.expected()
-                })
-            },
-        },
-        // The fallback answers a bad request in an attempt of its own, apart from the failures that it would excuse. The working
-        // server is then avoided for a moment, and the broken one gets a few more tests.
-        Difference {
-            name: "a held fallback excuses no server",
-            expected: |it, layout| {
-                let applies = it.variant == Variant::FirstAndBadInput && it.has_fallback;
-                (applies && layout != Layout::OneNode).then(|| Counts {
-                    runs: 1..=12,
+                    runs: 23..=26,
                     ..it.expected()
                 })
             },
@@ -375,7 +363,6 @@ impl Series {
                 late: 10..=22,
                 runs: 10..=22,
                 probes: 2..=6,
-                recovery: 0..=12,
                 ..all_paid
             },
             Proxy(_) => Counts {
