@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
     example = "astromeshctl batch",
     note = "The batch continues if the command ends or machines fail. Run the same command again to get the answers.",
     note = "Without a file or an id, the command lists your batches. With --json, it then prints the response of `GET /v1/batches`.",
-    note = "The command exits with 1 if requests have failed or were cancelled. In a table, a cut or empty answer counts as none.",
+    note = "The command exits with 1 if requests have failed or were cancelled. In a table, a cut or empty answer counts as failed.",
     note = "--timeout limits each call to the node, not the batch. Its default is 30 s."
 )]
 pub(crate) struct Options {
