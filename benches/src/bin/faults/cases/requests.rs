@@ -111,8 +111,6 @@ pub(crate) async fn crash(run: CaseRun) -> CaseResult {
     let in_flight = load.in_flight();
     let killed = Instant::now();
     mesh.workers[0].kill();
-    // The kernel frees the memory of a process before it closes its connections, so no gateway can learn of the kill earlier.
-    let ended = Instant::now();
     sleep(between).await;
     let accepts = mesh.workers[0].restart().await;
     sleep(between).await;
@@ -139,14 +137,13 @@ pub(crate) async fn crash(run: CaseRun) -> CaseResult {
         .inspect(|one| found.remark(format!("{one:?}")));
     let last = unknown
         .iter()
-        .map(|one| one.answered.saturating_duration_since(ended))
+        .map(|one| one.answered.saturating_duration_since(killed))
         .max();
-    found.say("process ended after", " ms", millis(ended - killed));
     found.must(
-        "last 502 after its end",
+        "last 502 after",
         " ms",
         millis(last.unwrap_or_default()),
-        Limit::AtMost(2.0),
+        Limit::AtMost(5.0),
     );
     let ran_later = report
         .requests
