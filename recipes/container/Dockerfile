@@ -29,7 +29,7 @@ RUN mkdir -p /links/etc/astromesh/agents /links/dev/shm \
 
 # Everything but the binaries. The only program that the base must have is a shell, for the entrypoint.
 FROM ${RUNTIME} AS base
-ARG VERSION=0.2.0
+ARG VERSION=0.3.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="Astromesh Maia" \
       org.opencontainers.image.description="Service discovery, load balancing and failover for agents and models" \

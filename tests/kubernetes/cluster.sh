@@ -97,7 +97,7 @@ save_images() {
     docker save "$name:node" "$name:pause" >"$CLUSTER/images.tar"
     docker rmi "$name:node" "$name:pause" >/dev/null
     # The second name is that in the manual.
-    printf '%s\n' "$name:node docker.io/library/astromesh:latest" "$name:node registry.example.com/astromesh:0.2.0" \
+    printf '%s\n' "$name:node docker.io/library/astromesh:latest" "$name:node registry.example.com/astromesh:0.3.0" \
         "$name:pause docker.io/library/pause:local" >"$CLUSTER/image-names"
 }
 
