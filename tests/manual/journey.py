@@ -209,7 +209,6 @@ def a_rejoin(home):
     page = "docs/operations/maintenance.md"
     home.mini.run(find_command(page, "^astromeshctl mesh leave"))
     stop(home.mini.node)
-    # The command shows a code only on a terminal.
     home.join(page, type_command(home.desk.terminal(), Command(find_command(page, "mesh invite"))))
 
 

@@ -45,6 +45,9 @@ spec:
 # The model never answers these, so that their batch stays open.
 UNANSWERED = ["open 3", "open 4", "open 5"]
 
+# The callback never takes the answer to this message.
+UNDELIVERED = "undelivered"
+
 
 class Model(BaseHTTPRequestHandler):
     def do_GET(self):
@@ -53,7 +56,7 @@ class Model(BaseHTTPRequestHandler):
     def do_POST(self):
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         if self.path == "/callback":
-            self.reply({})
+            self.reply({}, 503 if UNDELIVERED in json.dumps(request) else 200)
             return
         if self.path == "/v1/responses":
             message = {"type": "message", "role": "assistant", "content": [{"type": "output_text", "text": "answer in the background"}]}
@@ -65,8 +68,8 @@ class Model(BaseHTTPRequestHandler):
         choice = {"index": 0, "message": {"role": "assistant", "content": f"answer to {prompt}"}, "finish_reason": "stop"}
         self.reply({"model": "m", "choices": [choice], "usage": {"prompt_tokens": 3, "completion_tokens": 3}})
 
-    def reply(self, value):
-        self.send_response(200)
+    def reply(self, value, status=200):
+        self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.end_headers()
         self.wfile.write(json.dumps(value).encode())
@@ -145,22 +148,23 @@ def record_node(programs, model, home, recording):
         token = subprocess.check_output([programs / "astromeshctl", "key", "client", "phone", "--can", "models"], env=variables, cwd=home)
         wait_for("the usage is stored", lambda: any("machine:one" in file.read_text() for file in own.rglob("usage.json")))
     # These hold no data, and a node makes them again.
-    shutil.copytree(own, recording / "node", ignore=shutil.ignore_patterns("lock", "reserve"))
-    settings = recording / "node/runtime.yaml"
-    settings.write_text(settings.read_text().replace(str(home), "@HOME@"))
+    shutil.copytree(own, recording / "node", ignore=shutil.ignore_patterns("lock", "usage.lock", "reserve"))
+    for file in [recording / "node/runtime.yaml", recording / "node/node-one/key.json"]:
+        file.write_text(file.read_text().replace(str(home), "@HOME@"))
     (recording / "background.json").write_text(json.dumps(background))
     (recording / "token").write_bytes(token)
 
 
-def send_message(query):
-    body, now = json.dumps({"query": query, "session_id": "thread"}), str(int(time.time()))
+def send_message(query, session="thread"):
+    body, now = json.dumps({"query": query, "session_id": session}), str(int(time.time()))
     signature = hmac.digest(CHANNEL_SECRET.encode(), f"{now}.{body}".encode(), "sha256").hex()
     headers = {"X-Astromesh-Timestamp": now, "X-Astromesh-Signature": f"sha256={signature}"}
     urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{NODE_PORT}/v1/channels/chat", body.encode(), headers), timeout=30).close()
 
 
 def record_killed_node(programs, model, home, folder):
-    """Leaves a session file with several lines of a session, an erased line and a later tombstone, and two unanswered messages."""
+    """Leaves a session file with several lines of a session, an erased line and a later tombstone, an answer that waits for its
+    callback, and two unanswered messages."""
     (home / "config/agents").mkdir(parents=True)
     (home / "config/agents/helper.agent.yaml").write_text(AGENT)
     (home / "config/runtime.yaml").write_text(WITH_CHANNEL.replace("MODEL", f"http://127.0.0.1:{model.server_port}"))
@@ -174,10 +178,12 @@ def record_killed_node(programs, model, home, folder):
         urllib.request.urlopen(deletion, timeout=30).close()
         send_message("answered")
         wait_for("the message is answered", lambda: not any(own.glob("message-*")))
+        send_message(UNDELIVERED, "another thread")
+        wait_for("the answer waits", lambda: any(own.glob("message-*.answer.json")))
         for query in UNANSWERED[:2]:
             send_message(query)
     (folder / "node-one").mkdir(parents=True)
-    for file in [own / "sessions.jsonl", *own.glob("message-*")]:
+    for file in [own / "sessions.jsonl", own / "owner.json", *own.glob("message-*")]:
         shutil.copy(file, folder / "node-one")
 
 

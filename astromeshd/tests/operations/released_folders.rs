@@ -3,7 +3,7 @@
 //! | name | content |
 //! | --- | --- |
 //! | `node` | `.astromesh` after `--invite`: a key, a session, usage, a complete batch, an open batch and a background response |
-//! | `killed` | from format 8 on: the folder of a node that was killed with a journal of sessions, and with two unanswered messages |
+//! | `killed` | from format 8 on: the folder of a node that was killed with a journal of sessions, and with two unanswered messages. From format 9 on, an answer waits there for its callback. |
 //! | `jobs` | the folders of two members of `examples/jobs.rs`, and in `ids` each job with its result |
 //! | `background.json`, `token` | what the clients of the node have got |
 //! | `time` | when all this was recorded, in Unix seconds |
@@ -164,6 +164,21 @@ async fn the_folder_of_a_node_opens() {
 }
 
 #[tokio::test]
+async fn a_folder_that_has_recorded_its_key_does_not_open_without_one() {
+    let mut recordings = recordings();
+    recordings.retain(|recording| recording.join("node/node-one/key.json").exists());
+    assert!(!recordings.is_empty());
+    for recording in recordings {
+        let home = TempDir::new().unwrap();
+        copy_as_of_now(&recording, "node/node-one", &home.path().join("node-one"));
+        let settings = TestNode::new("one").home(&home).settings();
+        let error = Daemon::start(settings).await.err();
+        let error = error.expect("it does not start").to_string();
+        assert!(error.contains("mesh.key"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn the_journal_and_the_messages_of_a_killed_node_open() {
     let mut recordings = recordings();
     recordings.retain(|recording| recording.join("killed").exists());
@@ -171,6 +186,9 @@ async fn the_journal_and_the_messages_of_a_killed_node_open() {
     for recording in recordings {
         let home = TempDir::new().unwrap();
         copy_as_of_now(&recording, "killed", home.path());
+        let waiting_answers = entries(&home.path().join("node-one"))
+            .filter(|file| file.to_string_lossy().ends_with(".answer.json"))
+            .count();
         let model = MockServer::new(|_, _| text_response("a new answer")).await;
         let callback = MockServer::new(|_, _| text_response("")).await;
         let callback_setting = format!("{{url: '{}', allow: [127.0.0.1]}}", callback.url("/"));
@@ -191,10 +209,14 @@ async fn the_journal_and_the_messages_of_a_killed_node_open() {
             let text = |message: &Value| message["content"].as_str().unwrap().to_owned();
             questions.map(text).collect::<Vec<_>>()
         };
-        eventually("both messages are answered", || {
-            callback.requests().len() == 2
+        eventually("each message is answered", || {
+            callback.requests().len() == 2 + waiting_answers
         })
         .await;
+        let stored_answers = callback.requests().into_iter();
+        let stored_answers =
+            stored_answers.filter(|it| it.json()["body"]["answer"] == "answer to undelivered");
+        assert_eq!(stored_answers.count(), waiting_answers);
         assert_eq!(last_questions(), ["answered", "open 3", "open 4"]);
         for (session, questions) in [
             ("trip", &["Lisbon", "in May", "and?"][..]),
