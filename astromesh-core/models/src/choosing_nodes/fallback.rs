@@ -2,20 +2,23 @@
 //!
 //! The node that chooses among the members decides that, because only it knows which of them have had the request. While another node with
 //! an own server is left, or after the error of a server, it has the chosen node hold its fallbacks back. Otherwise that node uses its fallback
-//! as a single node would. If the request then has no answer, it goes to the fallbacks that were held back.
+//! as a single node would. If the request then has no answer, it goes to the fallbacks that were held back. As on one node, these come before
+//! the servers that are known not to work.
 //!
 //! A node of release 0.2.0 neither gives that order nor obeys it, and so pays as soon as its own servers have failed.
 
 use crate::choosing_nodes::last_attempt::attempts;
 use crate::choosing_nodes::target::ModelTarget;
 use crate::health::breaker::circuit::Availability;
+use crate::ranking::ServerRank;
 use crate::service::call::ModelCall;
 use crate::{ModelRequest, Models};
 use astromesh_core::api::{ATTEMPTS_HEADER, ModelServer, PROVIDER_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::http::response::Response;
-use astromesh_router::{Routed, ServerName};
+use astromesh_router::{Routed, RunLimit, ServerName};
 use hyper::StatusCode;
 use maia::NodeId;
+use maia::selector::Candidate;
 
 impl ModelTarget<'_> {
     /// Decides whether the `node` that gets the next attempt may use a paid fallback.
@@ -34,6 +37,21 @@ impl ModelTarget<'_> {
             && !is_bound
             && (awaits_excuse() || self.has_own_server_beside(node));
         self.ledger.set_hold_fallback(must_hold);
+    }
+
+    /// Has a `node`, for which this `server` stands, wait for the held fallbacks if it probably does not work. Returns whether it waits.
+    pub(super) fn defer_after_held_fallback(
+        &self,
+        node: &Candidate<'_>,
+        server: &ServerRank,
+    ) -> bool {
+        let is_late = self.ledger.has_held_fallback()
+            && (self.is_avoided(node) || server.availability >= Availability::CircuitOpen)
+            && !self.rejected_by.lock().contains(node.id());
+        if is_late {
+            self.ledger.record_late_node(node.id());
+        }
+        is_late
     }
 
     /// Whether another healthy node has not had the request, and can answer it without a paid fallback.
@@ -69,34 +87,59 @@ impl Models {
 }
 
 impl ModelCall {
-    /// Sends the request to each fallback that was `held` back, until a server has judged it. It has ended as `routed` so far.
+    /// Sends the request to each fallback that was `held` back, and then to the late nodes, until a server has judged it. It has ended as
+    /// `routed` so far.
     pub(super) async fn ask_held_fallbacks(
         &self,
         held: &[ServerName],
         request: &ModelRequest,
         mut routed: Routed,
     ) -> Routed {
+        let (late_nodes, mut failed) = (self.ledger.take_late_nodes(), Vec::new());
         for server in held {
-            if has_verdict(&routed) || self.ledger.limit().is_some() {
-                break;
+            // The errors of many own servers must not keep the request from a service that has not failed it.
+            let may_ask =
+                |limit| limit == RunLimit::Failures && !failed.contains(&&server.provider);
+            if has_verdict(&routed) || !self.ledger.limit().is_none_or(may_ask) {
+                continue;
             }
-            self.release_slot(&mut routed, request).await;
             let mut request = request.clone();
             request.provider = Some(server.provider.clone());
             let node = server.node.as_ref().unwrap_or(&self.models.context.node.id);
-            let paid = self.route_once(&request, Some(node)).await;
-            let count = attempts(&routed.response).saturating_add(attempts(&paid.response));
-            // As on one node, any other failure of a fallback says less than that of an own server.
-            if has_verdict(&paid)
-                || paid.response.status() == StatusCode::TOO_MANY_REQUESTS
-                || self.ledger.limit().is_some()
-            {
-                routed = paid;
+            let failures = self.ledger.failures();
+            routed = self.ask_next(node, &request, routed).await;
+            if self.ledger.failures() > failures {
+                failed.push(&server.provider);
             }
-            let headers = routed.response.headers_mut();
-            headers.insert(ATTEMPTS_HEADER, count.into());
+        }
+        for node in &late_nodes {
+            if !has_verdict(&routed) && self.ledger.limit().is_none() {
+                routed = self.ask_next(node, request, routed).await;
+                // That node may have held its own.
+                self.ledger.take_held_fallbacks();
+            }
         }
         routed
+    }
+
+    /// Sends the request to `node`, also beyond a limit. Returns the result that says more: that one, or the `last` one.
+    async fn ask_next(&self, node: &NodeId, request: &ModelRequest, mut last: Routed) -> Routed {
+        self.release_slot(&mut last, request).await;
+        let (failures, attempt) = (self.ledger.failures(), self.route_once(request, Some(node)));
+        let next = match self.ledger.limit() {
+            None => attempt.await,
+            Some(_) => self.ledger.with_last_attempt(attempt).await.0,
+        };
+        let count = attempts(&last.response).saturating_add(attempts(&next.response));
+        // As on one node, any other failure of a fallback says less than that of an own server.
+        if has_verdict(&next)
+            || next.response.status() == StatusCode::TOO_MANY_REQUESTS
+            || self.ledger.limit().is_some() && self.ledger.failures() > failures
+        {
+            last = next;
+        }
+        (last.response.headers_mut()).insert(ATTEMPTS_HEADER, count.into());
+        last
     }
 }
 

@@ -39,6 +39,9 @@ impl Ranking for ModelTarget<'_> {
         let Some(rank) = self.usable_rank(member) else {
             return false;
         };
+        if self.defer_after_held_fallback(member, &rank.best) {
+            return false;
+        }
         member.preference += order::among_nodes(&rank.best, || {
             !self.request.was_refused && self.has_own_server_beside(member.id())
         });

@@ -4,13 +4,15 @@ use super::scene::{
     Form, LUCKY, Place, Scene, Server, UNLUCKY, ask, ask_many, mesh, with_trusted_tls,
 };
 use crate::support::{Reports, TestNode, eventually, header_map, post_json, post_with, settle};
+use astromeshd::Daemon;
+use futures_util::future::join_all;
 use lab::Link;
 use lab::servers::known_errors::KnownError;
 use lab::servers::raw::{Step, answer};
 use serde_json::json;
 use std::slice::from_ref;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
 /// The providers of a node whose first server lacks the model.
@@ -68,6 +70,73 @@ async fn the_fallback_of_one_machine_answers_also_when_the_retry_budget_is_empty
                 ["paid"; 10]
             );
         }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_fallback_answers_however_many_machines_have_failed() {
+    with_trusted_tls(async |tls| {
+        for (machines, status) in [(2, 500), (3, 500), (3, 503), (4, 500), (4, 503)] {
+            let (own, first) = (Server::local("own").await, Server::paid(tls).await);
+            let second = Server::paid(tls).await;
+            own.set_trouble(vec![answer(500, r#"{"error":"failed"}"#)]);
+            first.set_trouble(vec![answer(status, r#"{"error":"failed"}"#)]);
+            let providers = [
+                own.provider.clone(),
+                first.provider.clone(),
+                second.provider.replace("name: paid", "name: next"),
+            ];
+            let mut all = vec![&providers[..]; machines];
+            all.insert(0, &[]);
+            let nodes = mesh(&all).await;
+            let answer = ask(&nodes[0], UNLUCKY, Form::Plain).await;
+            assert_eq!(answer, "paid", "{machines} machines, {status}");
+            join_all(nodes.into_iter().map(Daemon::kill)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_a_held_fallback_answers_does_not_count_as_unavailable() {
+    with_trusted_tls(async |tls| {
+        let (own, paid) = (Server::local("own").await, Server::paid(tls).await);
+        own.set_trouble(vec![answer(500, r#"{"error":"failed"}"#)]);
+        let both = [own.provider.clone(), paid.provider.clone()];
+        let nodes = mesh(&[&[], &both, &both]).await;
+        assert_eq!(ask(&nodes[0], UNLUCKY, Form::Plain).await, "paid");
+        let count = async |outcome| {
+            nodes[0]
+                .metric_sum(&["requests_ended_total", outcome])
+                .await
+        };
+        assert_eq!(
+            (count("unavailable").await, count("forwarded").await),
+            (0, 1)
+        );
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_machine_that_does_not_work_comes_after_the_fallback() {
+    with_trusted_tls(async |tls| {
+        let (own, late) = (Server::local("own").await, Server::local("late").await);
+        let paid = Server::paid(tls).await;
+        let both = [own.provider.clone(), paid.provider.clone()];
+        let nodes = mesh(&[&[], &both, &both, from_ref(&late.provider)]).await;
+        own.set_trouble(vec![answer(500, r#"{"error":"failed"}"#)]);
+        late.set_breakdown(Some(vec![answer(401, r#"{"error":"wrong key"}"#)]));
+        while late.lucky_runs() == 0 {
+            ask_many(&nodes[0], LUCKY, Form::Plain, 3).await;
+        }
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(ask(&nodes[0], UNLUCKY, Form::Plain).await, "paid");
+        assert_eq!(late.unlucky_runs(), 0);
+
+        paid.set_trouble(vec![answer(503, r#"{"error":"down"}"#)]);
+        assert_eq!(ask(&nodes[0], UNLUCKY, Form::Plain).await, "late");
     })
     .await;
 }
