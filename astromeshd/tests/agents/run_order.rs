@@ -177,6 +177,49 @@ async fn a_stop_keeps_the_order_of_messages_and_leaves_the_rest_to_the_next_proc
     .await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_message_for_an_own_server_waits_two_minutes_at_most() {
+    let shop = shop().await;
+    let callback = format!("callback: {{url: '{}'}}", shop.url("/answer"));
+    let node = TestNode::new("desk").agent("ana", &http_agent(&shop, "/run", ""));
+    let node = node.channels(&format!(
+        "chat: {{agent: ana, secret_env: SECRET, {callback}}}"
+    ));
+    let node = node.variable("SECRET", SECRET).start().await;
+    let body = json!({"query": "an alert", "session_id": "s"}).to_string();
+    for _ in 0..80 {
+        assert_eq!(send(&node, "chat", &body).await.status, 202);
+    }
+    sleep(10 * STEP).await;
+    assert!(received(&shop, "/run").len() < 20);
+    sleep(55 * STEP).await;
+    assert_eq!(received(&shop, "/run").len(), 80);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_postponed_message_that_finds_no_worker_has_not_acted() {
+    let (shop, home) = (shop().await, TempDir::new().unwrap());
+    let callback = format!("callback: {{url: '{}'}}", shop.url("/answer"));
+    let channel = format!("chat: {{agent: ana, secret_env: SECRET, {callback}}}");
+    let with_channel = |node: TestNode| {
+        let node = node.channels(&channel).variable("SECRET", SECRET);
+        node.limits("stop_timeout: 11").home(&home)
+    };
+    let first = with_channel(worker("desk", &shop, "")).start().await;
+    let body = json!({"query": "order", "session_id": "s"}).to_string();
+    for _ in 0..2 {
+        assert_eq!(send(&first, "chat", &body).await.status, 202);
+    }
+    first.stop().await;
+    let _next = with_channel(TestNode::new("desk").mesh(STEADY))
+        .start()
+        .await;
+    sleep(Duration::from_secs(70)).await;
+    let last = received(&shop, "/answer").pop().unwrap();
+    assert_eq!(last["status"], 502, "{last}");
+    assert_ne!(last["body"]["may_have_acted"], true, "{last}");
+}
+
 #[derive(Clone, Copy, Debug)]
 enum GatewayEnd {
     /// The second message would be cut off.

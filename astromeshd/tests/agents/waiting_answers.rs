@@ -30,6 +30,7 @@ impl Callback {
         let present = Arc::clone(&status);
         let server = server(move |request| match request.path.as_str() {
             _ if request.method != "POST" => reply(200, "text/plain", ""),
+            "/run" if request.json()["query"] == "fail" => reply(400, "text/plain", "no"),
             "/run" => reply_json(200, &json!({"answer": request.json()["query"]})),
             _ if let Some((_, rest)) = request.body.split_once("poison ") => {
                 reply(rest[..3].parse().unwrap(), "text/plain", "")
@@ -152,6 +153,22 @@ async fn answers_on_which_the_callback_fails_hold_up_later_ones_briefly() {
             }
             sleep(Duration::from_secs(1)).await;
         }
+        let mut requests = callback.server.requests().into_iter();
+        assert!(
+            requests.any(|it| it.path == "/answer" && it.body.contains("harmless")),
+            "{status}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_run_on_which_the_callback_fails_holds_up_no_answer() {
+    for status in [500, 502] {
+        let (callback, home) = (Callback::new(status).await, TempDir::new().unwrap());
+        let node = callback.node(&home).start().await;
+        write(&node, "s", "fail").await;
+        write(&node, "s", "harmless").await;
+        sleep(Duration::from_secs(2)).await;
         let mut requests = callback.server.requests().into_iter();
         assert!(
             requests.any(|it| it.path == "/answer" && it.body.contains("harmless")),

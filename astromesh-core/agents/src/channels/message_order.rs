@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 /// How long the next message waits for a run: the default timeout of a run.
-const MAX_RUN_TIME: Duration = Duration::from_secs(120);
+pub(crate) const MAX_RUN_TIME: Duration = Duration::from_secs(120);
 
 /// The most bytes of the messages that wait without a reserved delivery.
 const MAX_WAITING_BYTES: usize = 64 * 1_024 * 1_024;

@@ -144,7 +144,8 @@ impl Agents {
                 earlier_failure.is_some_and(|time| callback.has_accepted_since(time));
             let order_wait = match failure {
                 Failure::Down => KEPT_FOR,
-                _ if takes_others => Duration::ZERO,
+                // A callback that expects an answer can fail on the error of a run.
+                _ if takes_others || !delivery.is_success => Duration::ZERO,
                 Failure::BadGateway => BAD_GATEWAY_ORDER_WAIT,
                 Failure::Unclear => ORDER_WAIT,
                 Failure::Rejected => Duration::ZERO,

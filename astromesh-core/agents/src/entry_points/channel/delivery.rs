@@ -3,7 +3,7 @@
 use crate::Agents;
 use crate::channels::OpenChannel;
 use crate::channels::message::{Message, run_headers, run_of_service};
-use crate::channels::message_order::{Position, run_at};
+use crate::channels::message_order::{MAX_RUN_TIME, Position, run_at};
 use crate::channels::spool::Answer;
 use crate::entry_points::channel::answers::Delivery;
 use crate::routing::WaitsAtWorker;
@@ -79,7 +79,7 @@ impl Agents {
         let (agents, channel) = (Arc::clone(self), Arc::clone(channel));
         tokio::spawn(async move {
             let reserved = agents
-                .wait_for_turn(&message, position.as_ref(), Some(reserved))
+                .wait_for_turn(&channel, &message, position.as_ref(), Some(reserved))
                 .await;
             let spool = &agents.channels.spool;
             if !spool.begin(&message).await {
@@ -100,6 +100,7 @@ impl Agents {
     /// that it has `reserved` to other conversations meanwhile.
     pub(super) async fn wait_for_turn(
         &self,
+        channel: &OpenChannel,
         message: &Message,
         position: Option<&Position>,
         mut reserved: Option<OwnedSemaphorePermit>,
@@ -108,7 +109,11 @@ impl Agents {
         if let Some(position) = position.filter(|it| it.must_wait()) {
             room = self.channels.order.reserve_room(message);
             reserved.take_if(|_| room.is_some());
-            position.wait().await;
+            // An agent's own server takes several messages at once, so a busy conversation need not fall ever further behind.
+            let is_late = timeout(MAX_RUN_TIME, position.wait()).await.is_err();
+            if is_late && self.session_wait(&channel.settings.agent).is_some() {
+                position.wait().await;
+            }
         }
         if reserved.is_none() {
             reserved = Arc::clone(&self.channels.permits)

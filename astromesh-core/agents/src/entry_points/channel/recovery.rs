@@ -75,7 +75,9 @@ impl Agents {
             }
             return;
         }
-        let reserved = self.wait_for_turn(&message, position.as_ref(), None).await;
+        let reserved = self
+            .wait_for_turn(&channel, &message, position.as_ref(), None)
+            .await;
         // If a second process has died during the run, the message may be the reason.
         let may_run = entry.stage != Stage::Resumed
             && message.age() < MAX_AGE
@@ -85,7 +87,7 @@ impl Agents {
                 let run = self.resume_message(&channel, &message, entry.stage, start);
                 run_at(&mut position, run).await
             }
-            false => Some(unknown_outcome(&message).await),
+            false => Some(not_resumed(&message, entry.stage).await),
         };
         if let Some(outcome) = outcome {
             self.send_outcome(channel, message, outcome, position, reserved)
@@ -147,12 +149,20 @@ impl Agents {
             }
             sleep(INTERVAL).await;
         }
-        Some(unknown_outcome(message).await)
+        Some(not_resumed(message, stage).await)
     }
 }
 
-async fn unknown_outcome(message: &Message) -> RunOutcome {
-    let detail = "the node that accepted the message has stopped, and could not run it again, so its outcome is unknown";
-    let error = RunError::bad_gateway(detail).acted_if(true);
+/// The outcome of a message that this process does not run.
+async fn not_resumed(message: &Message, stage: Stage) -> RunOutcome {
+    let error = match stage {
+        Stage::Waiting | Stage::Postponed => RunError::bad_gateway(
+            "the node that accepted the message has stopped before its run, and could not run it in time: send it again",
+        ),
+        Stage::Begun | Stage::Resumed => RunError::bad_gateway(
+            "the node that accepted the message has stopped, and could not run it again, so its outcome is unknown",
+        )
+        .acted_if(true),
+    };
     failure(message, error.into_response()).await
 }
