@@ -3,6 +3,7 @@
 use crate::head::wall;
 use crate::nodes::NodeCall;
 use crate::result_log::StoredResult;
+use crate::run_line::NeedsOtherMachine;
 use crate::{Batches, RunRequest};
 use astromesh_core::config::settings::Service;
 use astromesh_mesh::Phase;
@@ -159,7 +160,13 @@ impl Backend for Worker {
     }
 
     fn report(&self, what: &str, error: &io::Error) {
-        self.batches.report(what, error);
+        // That is no fault of the disk.
+        if !error
+            .get_ref()
+            .is_some_and(|cause| cause.is::<NeedsOtherMachine>())
+        {
+            self.batches.report(what, error);
+        }
     }
 
     async fn run(self: Arc<Self>, id: ListId, line: u32) -> io::Result<StoredResult> {

@@ -6,6 +6,7 @@ use astromesh_core::http::{Body, BoxError};
 use astromeshd::Daemon;
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
+use hyper::Method;
 use hyper::body::Frame;
 use hyper::header::RETRY_AFTER;
 use lab::servers::known_errors::KnownError;
@@ -494,4 +495,10 @@ async fn a_batch_for_a_key_from_the_shell_ends_after_a_restart_of_its_machine() 
     sleep(3 * AWAY).await;
     let state = mesh.wait_until_completed("ana", &next, &batch).await;
     assert_eq!(state["request_counts"]["completed"], 20, "{state}");
+    let metrics = mesh.call("ana", &friend, Method::GET, "/metrics").await;
+    let metrics = String::from_utf8_lossy(&metrics.body);
+    assert!(
+        metrics.contains("\nastromesh_batch_disk_errors_total 0"),
+        "{metrics}"
+    );
 }
