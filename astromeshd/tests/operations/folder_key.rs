@@ -11,8 +11,9 @@ use maia::tokio::Tls;
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 use tempfile::TempDir;
+use tokio::time::sleep;
 
 /// A machine. Its keys are named by letters, such as `AB` during a rotation.
 struct Laptop {
@@ -213,6 +214,46 @@ async fn after_a_leave_without_stored_keys_only_a_newer_key_invites() {
         older.unwrap().set_modified(UNIX_EPOCH).unwrap();
         let node = laptop.node().api(&format!("key_file: '{}'", key.display()));
         assert_eq!(node.start().await.invite().is_ok(), is_newer);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_back_in_its_mesh_invites_when_it_is_alone_again() {
+    let laptop = Laptop::new();
+    let (node, office) = laptop.start_in_office("A").await;
+    laptop.leave(&node, "A").await;
+    office.kill().await;
+    node.stop().await;
+    // The office has another address now, and then leaves for good.
+    let (node, office) = laptop.start_in_office("A").await;
+    sleep(Duration::from_secs(5)).await;
+    laptop.leave(&office, "A").await;
+    office.stop().await;
+    sleep(Duration::from_secs(5)).await;
+    node.stop().await;
+    assert!(laptop.start("A").await.invite().is_ok());
+}
+
+/// Release 0.2.0 keeps the keys of the former mesh also when the node has members again.
+#[tokio::test(start_paused = true)]
+async fn former_keys_beside_members_count_for_nothing() {
+    for letters in ["A", "B"] {
+        let laptop = Laptop::new();
+        let (node, office) = laptop.start_in_office("A").await;
+        sleep(Duration::from_secs(5)).await;
+        office.kill().await;
+        node.stop().await;
+        let members = laptop.home.path().join("node-laptop/members.json");
+        let mut stored: Value = serde_json::from_slice(&fs::read(&members).unwrap()).unwrap();
+        let keys: Keys = laptop.keys("A").parse().unwrap();
+        stored["former_keys"] = keys.ids().map(|id| id.to_string()).collect();
+        fs::write(&members, stored.to_string()).unwrap();
+        let node = laptop.start(letters).await;
+        assert!(
+            laptop.has_data(&node).await && node.invite().is_ok(),
+            "{letters}"
+        );
+        node.stop().await;
     }
 }
 

@@ -58,6 +58,9 @@ struct Stored {
     /// The ids of the keys at that time, until the node has a member again or another key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     former_keys: Vec<String>,
+    /// Whether it has had a member again. Some of those that it left behind may never return.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_back: bool,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -99,7 +102,7 @@ impl FormerMembers {
         let others = parent.filter(|_| is_own(settings)).map(node_folders);
         let has_had_members =
             !last.is_missing() || others.iter().flatten().any(|it| it.join(FILE).exists());
-        let last = last.ok();
+        let last = last.ok().map(Stored::corrected);
         // The key stays the same with another port.
         let former_keys = last.iter().flat_map(|it| it.former_keys.clone()).collect();
         let last = last.filter(|last| last.port == settings.api.port);
@@ -111,6 +114,7 @@ impl FormerMembers {
             members: mesh.stored_seeds.iter().map(Entry::at).collect(),
             left_behind: last.left_behind,
             former_keys,
+            is_back: last.is_back,
         };
         if mesh.seeds_file.is_none() && (&last.mesh, &last.seeds) == (&stored.mesh, &stored.seeds) {
             stored.members = last.members;
@@ -126,6 +130,7 @@ impl FormerMembers {
         // Releases until 0.1.9 stored no ids, and neither did 0.2.0 without a key. A node that has had no member since it left still has
         // the key of that time, unless its key is newer.
         if stored.former_keys.is_empty()
+            && !stored.is_back
             && stored.members.is_empty()
             && !stored.left_behind.is_empty()
             && !has_newer_key(settings, folder)
@@ -185,6 +190,14 @@ impl FormerMembers {
 }
 
 impl Stored {
+    /// Release 0.2.0 keeps the former keys of a node that has had a member since it left.
+    fn corrected(mut self) -> Self {
+        if self.members.iter().any(|it| !it.node_id.is_empty()) {
+            self.former_keys.clear();
+        }
+        self
+    }
+
     /// Adds the members of `view`. A node that sees no other keeps the last ones, however old they are.
     fn update(
         &mut self,
@@ -233,6 +246,7 @@ impl Stored {
         }
         if has_others || self.left_behind.len() < count_left_behind {
             self.former_keys.clear();
+            self.is_back = !self.left_behind.is_empty();
         }
         self.members.retain(|entry| {
             let mut present = view.members.iter().filter(is_present);
@@ -327,7 +341,7 @@ impl Membership {
             }
             if !stored.members.is_empty() {
                 stored.left_behind = std::mem::take(&mut stored.members);
-                stored.former_keys = key_ids(keys);
+                (stored.former_keys, stored.is_back) = (key_ids(keys), false);
             }
             self.former.file.set(&stored);
             // It may have addresses that were never in the list, because they are configured seeds too.
@@ -386,7 +400,12 @@ pub struct FormerMesh {
 impl FormerMesh {
     /// Reads it from the folder. `None` if the node has not left a mesh, or has had a member since.
     pub fn read(folder: &NodeFolder) -> Option<Self> {
-        let key_ids = folder.state_file::<Stored>(FILE, DATA).1.ok()?.former_keys;
+        let key_ids = folder
+            .state_file::<Stored>(FILE, DATA)
+            .1
+            .ok()?
+            .corrected()
+            .former_keys;
         (!key_ids.is_empty()).then_some(Self { key_ids })
     }
 
