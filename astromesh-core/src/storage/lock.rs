@@ -27,7 +27,12 @@ pub struct FolderLock {
 impl FolderLock {
     /// Locks the folder of a node, as [`lock_folder`] does.
     pub(super) fn new(folder: &Path) -> io::Result<Self> {
-        let files = vec![lock_folder(folder)?, lock_file(&folder.join(USAGE_LOCK))?];
+        let mut files = vec![lock_folder(folder)?];
+        match lock_file(&folder.join(USAGE_LOCK)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
+            // After one start with `sudo`, that file can be root's.
+            usage => files.extend(usage),
+        }
         Ok(Self { _files: files })
     }
 }
@@ -85,5 +90,12 @@ mod tests {
         });
         lock_folder(folder.path()).expect("it is free after a moment");
         ends.join().expect("it does not panic");
+    }
+
+    #[test]
+    fn a_lock_for_usage_that_cannot_be_opened_leaves_the_folder_usable() {
+        let folder = TempDir::new().expect("a folder");
+        std::fs::create_dir(folder.path().join(USAGE_LOCK)).expect("it is new");
+        FolderLock::new(folder.path()).expect("nobody has it");
     }
 }

@@ -109,6 +109,10 @@ impl Owner {
         let Some(machine) = &self.machine else {
             return Ok(by_name);
         };
+        // Release 0.2.0 gave a laptop a folder for each of its host names, and each can have data that the others lack.
+        if (all.iter()).any(|it| it.path == by_name && it.owner.is_none() && it.has_data()) {
+            return Ok(by_name);
+        }
         let is_of_machine = |it: &&Candidate| {
             it.has_owner(|owner| {
                 owner.role == self.role

@@ -8,8 +8,12 @@ const FILE: &str = "usage.json";
 /// Unless a setting names it, the file is in the `folder` of the node. A service and a node of `--invite` or `--join` have it one level up, unless the node has counted
 /// before it became one of these. Nodes have stored their usage in both places, so neither can change without a migration.
 pub(super) fn find(settings: &Settings, folder: Option<&Path>) -> Option<PathBuf> {
-    if settings.usage_file.is_some() {
-        return settings.usage_file.clone();
+    if let Some(file) = &settings.usage_file {
+        // A node would set `/dev/null` aside as damaged, and put a file in its place.
+        let is_device = file
+            .metadata()
+            .is_ok_and(|it| !it.is_file() && !it.is_dir());
+        return (!is_device).then(|| file.clone());
     }
     let environment = &settings.environment;
     let above = environment.state_file(FILE);

@@ -3,7 +3,9 @@
 
 use crate::agents::channels;
 use crate::support::child_process::ChildProcess;
-use crate::support::{CHAT, STEADY, TestNode, bearer, eventually, folder_with_agent, post_with};
+use crate::support::{
+    CHAT, Reports, STEADY, TestNode, bearer, eventually, folder_with_agent, post_with,
+};
 use astromesh_client::status::first_problem;
 use astromesh_core::api::{DeletionReceipt, RevocationReceipt};
 use astromesh_core::http::Answer;
@@ -426,4 +428,19 @@ async fn each_file_is_unwritable() {
     };
     let cases = stream::iter(written_files(&files));
     cases.for_each_concurrent(AT_ONCE, check).await;
+}
+
+/// A socket stands in for `/dev/null`.
+#[tokio::test(start_paused = true)]
+async fn a_device_as_the_file_of_usage_stays_in_its_place() {
+    let (home, devices) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let device = devices.path().join("null");
+    let _socket = std::os::unix::net::UnixListener::bind(&device).unwrap();
+    let mut settings = TestNode::new("desk").home(&home).settings();
+    settings.usage_file = Some(device.clone());
+    let node = Daemon::start(settings).await.unwrap();
+    assert_eq!(node.status().await.problems, []);
+    node.stop().await;
+    assert_eq!(fs::read_dir(&devices).unwrap().count(), 1);
+    assert!(!device.is_file());
 }

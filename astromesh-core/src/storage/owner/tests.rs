@@ -120,7 +120,7 @@ fn without_an_id_only_a_card_identifies_a_machine() {
 #[test]
 fn a_renamed_node_keeps_its_folder_under_each_of_its_names() {
     let desk = |name| host(name, "1", &["a"]);
-    let home = Home::new(&[("desk", Some(desk("second"))), ("third", None)]);
+    let home = Home::new(&[("desk", Some(desk("second")))]);
     for node in [
         desk("desk"),
         desk("second"),
@@ -131,6 +131,13 @@ fn a_renamed_node_keeps_its_folder_under_each_of_its_names() {
         assert_eq!(home.find(&node), "desk", "{node:?}");
     }
     home.assert_unclear(&host("desk", "2", &["b"]), &["desk"]);
+}
+
+#[test]
+fn a_folder_of_an_earlier_release_is_taken_under_its_own_name() {
+    let laptop = |name| host(name, "1", &["a"]);
+    let home = Home::new(&[("home", None), ("cafe", Some(laptop("cafe")))]);
+    assert_eq!(home.find(&laptop("home")), "home");
 }
 
 #[test]
