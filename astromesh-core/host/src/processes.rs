@@ -29,8 +29,8 @@ fn is_same(program: &str, process: &OsStr) -> bool {
     };
     let (program, process) = (file(program.as_ref()), file(process));
     let stem = program.trim_suffix(".exe");
-    let is_shown =
-        |name: &str| name == process || name.chars().take(MAX_LETTERS).eq(process.chars());
+    let shown = |name: &str| String::from_iter(name.chars().take(MAX_LETTERS));
+    let is_shown = |name: &str| shown(name) == shown(&process);
     !stem.is_empty() && (is_shown(stem) || is_shown(&format!("{stem}.exe")))
 }
 
@@ -51,6 +51,7 @@ mod tests {
             ("steam.exe", "Steam.exe", true),
             ("Cyberpunk2077.exe", "Cyberpunk2077.e", true),
             ("Cyberpunk2077", "Cyberpunk2077.e", true),
+            ("Adobe Photoshop", "Adobe Photoshop 2025", true),
             ("Cyberpunk", "Cyberpunk2077.e", false),
             ("HorizonForbiddenWest", "HorizonForbiddenWest.exe", true),
             ("HorizonForbiddenWest.exe", "HorizonForbidde", true),
