@@ -179,7 +179,7 @@ impl Config {
             }
         }
         if has_blank && urls.is_empty() {
-            let reason = "expected an address such as 10.0.0.7:8000, found only blank entries; to start a new mesh, pass an empty list";
+            let reason = "expected an address such as 10.0.0.7:8000, found only blank entries; to start a new mesh, leave the seeds out";
             return Err(Invalid::new("seeds", reason));
         }
         Ok(Self {
