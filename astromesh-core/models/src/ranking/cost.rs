@@ -1,5 +1,5 @@
 //! Which requests go to the node or the server with the lowest cost, and what that is made of. Long prompts do. Short ones do if the
-//! requests in flight would mislead: a server has a long backlog or a full context, is slow, or shares its node with agents or the server of another model.
+//! requests in flight would mislead: a server has a long backlog or a full context, is slow, or shares its node with the server of another model.
 
 use crate::ModelRequest;
 use astromesh_core::api::PromptQuote;
@@ -24,12 +24,14 @@ pub(crate) struct Quoted<'a> {
     pub(crate) candidate: Candidate<'a>,
     pub(crate) quote: PromptQuote,
     pub(crate) has_known_slots: bool,
+    /// Whether it is a node that has a server without the model too. Otherwise its other load is only runs of agents.
+    pub(crate) has_other_server: bool,
 }
 
 /// The rule for one request.
 pub(crate) struct Cost {
     pub(crate) rule: LowestCost,
-    /// Whether the quotes of other nodes would make it choose better than least connections for a short prompt, too.
+    /// Whether it would choose better than least connections for a short prompt, too.
     pub(crate) is_uneven: bool,
 }
 
@@ -147,7 +149,7 @@ impl Cost {
                 None => {}
             }
             is_uneven |= quote.backlog_bytes > LONG_BACKLOG
-                || quote.other_load > 0 && !candidate.is_local
+                || quote.other_load > 0 && quoted.has_other_server
                 || quote.overfills_context;
         }
         is_uneven |= rule.has_slow_member();
@@ -158,7 +160,7 @@ impl Cost {
             } else {
                 rule.set_shared_prefix(shared_bytes);
             }
-        } else if !is_uneven && quotes.iter().all(|it| it.quote.other_load == 0) {
+        } else if !is_uneven {
             return None;
         }
         Some(Self { rule, is_uneven })

@@ -185,6 +185,50 @@ async fn the_runs_of_a_node_s_agent_are_no_load() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_run_changes_nothing_for_short_chats() {
+    for called in 0..3 {
+        let mesh = Mesh::with_slots(1, &[32, 32]).await;
+        mesh.occupy("a", Agent, 1_000.0).await;
+        super::pause(3.0).await;
+        let called = [&mesh.gateways[0], &mesh.nodes[0], &mesh.nodes[1]][called];
+        let start = Instant::now();
+        let begin = async |name: &str, messages: &[Value]| {
+            let test = json!({"name": name, "tokens": 5_000});
+            let body = json!({"model": "m", "stream": true, "messages": messages, "test": test});
+            drop(send(called, post(CHAT, &body)));
+            super::pause(0.1).await;
+            mesh.arrival(name).await.server
+        };
+        let question = |number| {
+            [
+                message("system", "app", 3),
+                json!({"role": "user", "content": format!("person {number}")}),
+            ]
+        };
+        let mut homes = Vec::new();
+        for number in 0..12 {
+            homes.push(begin(&format!("first {number}"), &question(number)).await);
+        }
+        let case = format!("at {}: {homes:?}", called.name());
+        assert_eq!(homes.iter().filter(|it| *it == "a").count(), 6, "{case}");
+        for number in (0..12).rev() {
+            let more = [message("assistant", "", 0), message("user", "", 0)];
+            let turn = [question(number), more].concat();
+            let server = begin(&format!("second {number}"), &turn).await;
+            assert_eq!(server, homes[number], "{number} {case}");
+        }
+        let rounds = super::counted(&mesh, &["/quote"]).await;
+        assert!(sum(&rounds) <= 2 * (seconds_since(start) + 1), "{rounds:?}");
+    }
+}
+
+/// The sum of the counters in these lines of metrics.
+fn sum(lines: &[String]) -> u64 {
+    let count = |line: &String| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
+    lines.iter().map(count).sum()
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_asks_nobody_about_its_own_runs() {
     let mesh = Mesh::with_slots(1, &[32, 32]).await;
     mesh.occupy("a", Agent, 100.0).await;
@@ -209,9 +253,7 @@ async fn short_chats_beside_idle_agents_seldom_ask_for_quotes() {
         mesh.arrival(&name).await;
     }
     let rounds = super::counted(&mesh, &["/quote"]).await;
-    let count = |line: &String| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
-    let quotes: u64 = rounds.iter().map(count).sum();
-    assert!(quotes <= 2 * (seconds_since(start) + 1), "{rounds:?}");
+    assert!(sum(&rounds) <= 2 * (seconds_since(start) + 1), "{rounds:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -84,6 +84,9 @@ pub struct Candidate<'a> {
     /// What others lose if the member runs the request, such as a model in its memory. Decides among equally busy members; the
     /// lowest number comes first. Usually 0.
     pub swap: u8,
+    /// How many of its requests in flight do not delay this one, such as those that only wait for another service. Usually 0.
+    /// [`LowestCost`](super::LowestCost::set_other_load) takes that from a quote instead.
+    pub other_load: u32,
     /// How its replica for this kind of request does.
     standing: Standing,
     /// How many other members could take the request.
@@ -313,6 +316,7 @@ impl<'a> Candidate<'a> {
             slots: load.slots(),
             warm_up: 0,
             swap: 0,
+            other_load: 0,
             standing: Standing::default(),
             alternatives: 0,
         }
@@ -377,7 +381,8 @@ impl<'a> Candidate<'a> {
 
     /// The requests that a further one would wait for, or share the member with.
     pub(super) fn requests(&self) -> u32 {
-        self.load.in_flight().saturating_add(self.warm_up)
+        let in_flight = self.load.in_flight().saturating_sub(self.other_load);
+        in_flight.saturating_add(self.warm_up)
     }
 
     /// How busy the member is for a further request: first, how many requests wait for each slot or server, and then, how many

@@ -5,7 +5,7 @@ use crate::ranking::remembered::Remembered;
 use maia::{Name, NodeId};
 use parking_lot::Mutex;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -17,6 +17,8 @@ pub(crate) struct QuoteMemory {
     pub(crate) models: Remembered<String, ModelMemory>,
     /// A node has a new id after a restart, and the same name.
     pub(crate) names: Remembered<NodeId, OnceLock<Name>>,
+    /// The runs of agents on each node, by its last quote.
+    pub(crate) runs: Remembered<NodeId, AtomicU32>,
 }
 
 #[derive(Debug, Default)]
@@ -30,8 +32,7 @@ pub(crate) struct ModelMemory {
 }
 
 impl ModelMemory {
-    /// Whether the present request is to ask what the nodes are busy with. If they have other work, the quotes are uneven, and
-    /// each request asks from then on.
+    /// Whether the present request is to ask what the nodes are busy with.
     pub(crate) fn take_load_check(&self) -> bool {
         let mut last = self.last_load_check.lock();
         let is_due = last.is_none_or(|last| last.elapsed() >= LOAD_CHECK_INTERVAL);
