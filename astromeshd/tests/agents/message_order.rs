@@ -86,10 +86,12 @@ async fn messages_wait_only_for_their_own_conversation() {
 async fn a_message_for_a_server_runs_after_a_bounded_wait_and_at_a_stop() {
     let callback = server(|_| reply(200, "text/plain", "")).await;
     let (node, _model) = start(1_000, &callback).await;
-    for query in ["hang", "1", "hang", "2"] {
-        write(&node, "server", "a", query).await;
+    for (queries, seconds) in [(["hang", "1"], 122), (["hang", "2"], 60)] {
+        for query in queries {
+            write(&node, "server", "a", query).await;
+        }
+        sleep(Duration::from_secs(seconds)).await;
     }
-    sleep(Duration::from_secs(122)).await;
     assert_eq!(answers(&callback), ["1"]);
     node.stop().await;
     assert_eq!(answers(&callback)[..2], ["1", "2"]);
