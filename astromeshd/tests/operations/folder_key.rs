@@ -234,29 +234,6 @@ async fn a_node_that_was_back_in_its_mesh_invites_when_it_is_alone_again() {
     assert!(laptop.start("A").await.invite().is_ok());
 }
 
-/// Release 0.2.0 keeps the keys of the former mesh also when the node has members again.
-#[tokio::test(start_paused = true)]
-async fn former_keys_beside_members_count_for_nothing() {
-    for letters in ["A", "B"] {
-        let laptop = Laptop::new();
-        let (node, office) = laptop.start_in_office("A").await;
-        sleep(Duration::from_secs(5)).await;
-        office.kill().await;
-        node.stop().await;
-        let members = laptop.home.path().join("node-laptop/members.json");
-        let mut stored: Value = serde_json::from_slice(&fs::read(&members).unwrap()).unwrap();
-        let keys: Keys = laptop.keys("A").parse().unwrap();
-        stored["former_keys"] = keys.ids().map(|id| id.to_string()).collect();
-        fs::write(&members, stored.to_string()).unwrap();
-        let node = laptop.start(letters).await;
-        assert!(
-            laptop.has_data(&node).await && node.invite().is_ok(),
-            "{letters}"
-        );
-        node.stop().await;
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_left_takes_another_key_only_at_a_start() {
     let laptop = Laptop::new();

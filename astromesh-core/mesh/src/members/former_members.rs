@@ -102,7 +102,7 @@ impl FormerMembers {
         let others = parent.filter(|_| is_own(settings)).map(node_folders);
         let has_had_members =
             !last.is_missing() || others.iter().flatten().any(|it| it.join(FILE).exists());
-        let last = last.ok().map(Stored::corrected);
+        let last = last.ok();
         // The key stays the same with another port.
         let former_keys = last.iter().flat_map(|it| it.former_keys.clone()).collect();
         let last = last.filter(|last| last.port == settings.api.port);
@@ -190,14 +190,6 @@ impl FormerMembers {
 }
 
 impl Stored {
-    /// Release 0.2.0 keeps the former keys of a node that has had a member since it left.
-    fn corrected(mut self) -> Self {
-        if self.members.iter().any(|it| !it.node_id.is_empty()) {
-            self.former_keys.clear();
-        }
-        self
-    }
-
     /// Adds the members of `view`. A node that sees no other keeps the last ones, however old they are.
     fn update(
         &mut self,
@@ -400,12 +392,7 @@ pub struct FormerMesh {
 impl FormerMesh {
     /// Reads it from the folder. `None` if the node has not left a mesh, or has had a member since.
     pub fn read(folder: &NodeFolder) -> Option<Self> {
-        let key_ids = folder
-            .state_file::<Stored>(FILE, DATA)
-            .1
-            .ok()?
-            .corrected()
-            .former_keys;
+        let key_ids = folder.state_file::<Stored>(FILE, DATA).1.ok()?.former_keys;
         (!key_ids.is_empty()).then_some(Self { key_ids })
     }
 
