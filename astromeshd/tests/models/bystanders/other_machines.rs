@@ -128,9 +128,11 @@ async fn a_machine_that_does_not_work_comes_after_the_fallback() {
         let nodes = mesh(&[&[], &both, &both, from_ref(&late.provider)]).await;
         own.set_trouble(vec![answer(500, r#"{"error":"failed"}"#)]);
         late.set_breakdown(Some(vec![answer(401, r#"{"error":"wrong key"}"#)]));
-        while late.lucky_runs() == 0 {
+        eventually("the late server has failed a chat", async || {
             ask_many(&nodes[0], LUCKY, Form::Plain, 3).await;
-        }
+            late.lucky_runs() > 0
+        })
+        .await;
         sleep(Duration::from_secs(3)).await;
         assert_eq!(ask(&nodes[0], UNLUCKY, Form::Plain).await, "paid");
         assert_eq!(late.unlucky_runs(), 0);
