@@ -58,7 +58,7 @@ struct Stored {
     /// The ids of the keys at that time, until the node has a member again or another key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     former_keys: Vec<String>,
-    /// Whether it has had a member again. Some of those that it left behind may never return.
+    /// Whether the node has had a member since `mesh leave`. `left_behind` cannot show that, because it keeps members that never return.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_back: bool,
 }

@@ -131,7 +131,7 @@ impl ModelCall {
             Some(_) => self.ledger.with_last_attempt(attempt).await.0,
         };
         let count = attempts(&last.response).saturating_add(attempts(&next.response));
-        // As on one node, any other failure of a fallback says less than that of an own server.
+        // Otherwise the client gets the error of its own server, as on one node.
         if has_verdict(&next)
             || next.response.status() == StatusCode::TOO_MANY_REQUESTS
             || self.ledger.limit().is_some() && self.ledger.failures() > failures

@@ -84,7 +84,7 @@ pub struct Candidate<'a> {
     /// What others lose if the member runs the request, such as a model in its memory. Decides among equally busy members; the
     /// lowest number comes first. Usually 0.
     pub swap: u8,
-    /// How many of its requests in flight do not delay this one, such as those that only wait for another service. Usually 0.
+    /// The number of requests in flight that do not count as load, for example because they wait for another service. Usually 0.
     /// [`LowestCost`](super::LowestCost::set_other_load) takes that from a quote instead.
     pub other_load: u32,
     /// How its replica for this kind of request does.
