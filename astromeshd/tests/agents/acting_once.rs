@@ -23,7 +23,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A run calls the model, `order`, the model, `pay`, and the model.
 const STEPS: usize = 5;
@@ -80,7 +80,7 @@ const SINGLE: [Fault; 11] = [
     Split,
 ];
 
-const PAIRS: [[Fault; 2]; 9] = [
+const PAIRS: [[Fault; 2]; 10] = [
     [Restart(OtherWorker), Stop(Worker)],
     [Split, Kill(Worker)],
     [Kill(Worker), Restart(Gateway)],
@@ -90,6 +90,7 @@ const PAIRS: [[Fault; 2]; 9] = [
     [Restart(Gateway), Kill(Worker)],
     [Pause(Worker), Restart(Gateway)],
     [Kill(Worker), Kill(OtherWorker)],
+    [Restart(OtherWorker), Kill(Worker)],
 ];
 
 /// A request. Its name begins with the step at which it waits for the first fault.
@@ -195,8 +196,13 @@ fn step_of(request: &ReceivedRequest) -> Option<(String, usize)> {
     Some((name.as_str()?.lines().next()?.to_owned(), step))
 }
 
-/// The model, the tools and the callback. `progress` says how many steps the runs may go beyond the one in their names.
-fn respond(request: &ReceivedRequest, progress: &watch::Receiver<usize>) -> Option<Response<Body>> {
+/// The model, the tools and the callback. `progress` says how many steps the runs may go beyond the one in their names. `waiting` gets
+/// the names of the runs that have reached that one.
+fn respond(
+    request: &ReceivedRequest,
+    progress: &watch::Receiver<usize>,
+    waiting: &watch::Sender<BTreeSet<String>>,
+) -> Option<Response<Body>> {
     let Some((name, step)) = step_of(request) else {
         return reply_json(200, &json!({}));
     };
@@ -212,6 +218,7 @@ fn respond(request: &ReceivedRequest, progress: &watch::Receiver<usize>) -> Opti
         (_, false, None) => text_response(&done),
     };
     let (waits_at, mut progress) = (name[..1].parse::<usize>().ok()?, progress.clone());
+    waiting.send_if_modified(|names| step == waits_at && names.insert(name));
     let mut response = response?.map(|body| {
         let later = stream::once(async move {
             drop(progress.wait_for(|more| step < waits_at + more).await);
@@ -228,6 +235,7 @@ struct Scene {
     network: VirtualNetwork,
     server: MockServer,
     progress: watch::Sender<usize>,
+    waiting: watch::Receiver<BTreeSet<String>>,
     _homes: TempDir,
 }
 
@@ -241,8 +249,12 @@ impl Scene {
             TempDir::new().unwrap(),
         );
         let (progress, watched) = watch::channel(0);
+        let (arrived, waiting) = watch::channel(BTreeSet::new());
         let address = format!("{}:0", network.address(254)).parse().unwrap();
-        let server = MockServer::at(address, move |request, _| respond(request, &watched)).await;
+        let server = MockServer::at(address, move |request, _| {
+            respond(request, &watched, &arrived)
+        })
+        .await;
         let (url, mut nodes) = (server.url(""), Vec::<DaemonProcess>::new());
         let tools =
             TOOLS.map(|tool| format!("{{name: {tool}, description: acts, url: '{url}/{tool}'}}"));
@@ -284,6 +296,7 @@ impl Scene {
             network,
             server,
             progress,
+            waiting,
             _homes: homes,
         }
     }
@@ -328,6 +341,12 @@ impl Scene {
         first.is_some_and(|it| it.json()["model"] == format!("m{}", Worker as usize + 1))
     }
 
+    async fn wait_at_step(&mut self, name: &str) {
+        let arrived = self.waiting.wait_for(|names| names.contains(name));
+        let arrived = timeout(Duration::from_secs(60), arrived).await;
+        assert!(arrived.is_ok(), "{name} does not reach its step");
+    }
+
     async fn wait_until_quiet(&self) {
         let mut last = (Instant::now(), 0);
         eventually("the runs have ended", || {
@@ -363,24 +382,20 @@ impl Scene {
 async fn play(workers: usize, faults: &[Fault]) -> Vec<String> {
     let (mut scene, requests) = (Scene::start(workers).await, Arc::new(Request::all()));
     let (responses, mut clients) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
-    for place in 0..requests.len() {
+    for (place, Request { entry, name }) in requests.iter().enumerate() {
         let (requests, responses) = (Arc::clone(&requests), Arc::clone(&responses));
         let gateway = scene.nodes[0].url.clone();
         clients.spawn(async move {
             let response = requests[place].send(&gateway).await;
             responses.lock().unwrap().extend(response);
         });
-        sleep(Duration::from_millis(10)).await;
-    }
-    eventually("the runs wait at their steps", || {
-        let steps = scene.steps().into_iter();
-        let waiting = steps.filter(|(name, step)| name.starts_with(&step.to_string()));
-        let waiting: BTreeSet<_> = waiting.map(|(name, _)| name).collect();
+        // In a burst on a busy machine, a copy of a log can take more than its second. That run then rightly ends with its worker.
         // A node begins with few rows of batches at once.
-        (requests.iter()).all(|it| it.entry == Entry::Batch || waiting.contains(&it.name))
-    })
-    .await;
-    // The copies of the last step are on their way.
+        if *entry != Entry::Batch {
+            scene.wait_at_step(name).await;
+        }
+    }
+    // The watch of the last run is on its way.
     sleep(Duration::from_secs(1)).await;
     for fault in faults {
         scene.cause(*fault).await;
@@ -410,7 +425,7 @@ async fn play(workers: usize, faults: &[Fault]) -> Vec<String> {
         let must_answer = match faults {
             [Kill(Worker) | Restart(Worker)] => name.starts_with(['0', '2', '4']),
             // These wait for their model at both faults. The others may have lost their worker in the first one.
-            [Restart(OtherWorker), Stop(Worker)] => {
+            [Restart(OtherWorker), Stop(Worker) | Kill(Worker)] => {
                 name.starts_with('0') && scene.began_at_worker(name)
             }
             _ => false,
