@@ -2,11 +2,13 @@
 //!
 //! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
 //! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, a node that has only paused gets it.
+//! Fallbacks that were [held back](super::fallback) are still due after that: a single node would have asked them after one crash.
 //!
 //! A request that has left a server for its silence, and then has no answer, returns there. Nobody knows beforehand that the other
 //! servers refuse or fail it, or that the retry budget is empty.
 
 use crate::ModelRequest;
+use crate::choosing_nodes::fallback::has_verdict;
 use crate::health::breaker::circuit::Availability;
 use crate::ranking::ServerRank;
 use crate::service::call::ModelCall;
@@ -16,7 +18,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
-use astromesh_router::{Routed, ServerName, can_take_over};
+use astromesh_router::{Routed, RunLimit, ServerName, can_take_over};
 use hyper::StatusCode;
 use maia::NodeId;
 use std::mem::replace;
@@ -25,29 +27,57 @@ use std::mem::replace;
 const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
 
 impl ModelCall {
-    /// Returns the result of the last attempt, or the `failure` if there is none. `may_pay` says whether this node chooses the fallback.
+    /// Returns the result of the last attempt, or the `failure` if there is none. These fallbacks were `held` back.
     pub(super) async fn try_last_attempt(
         &self,
         request: &ModelRequest,
         mut failure: Routed,
-        may_pay: bool,
+        held: &[ServerName],
     ) -> Routed {
+        let chooses_fallback = !self.sender.origin.is_node() || !held.is_empty();
         if self.ledger.may_use_fallback()
-            && may_pay
-            && let Some(provider) = self.best_fallback(request).await
+            && chooses_fallback
+            && let Some(best) = self.best_fallback(request).await
         {
-            self.release_slot(&mut failure, request).await;
-            let mut request = request.clone();
-            request.provider = Some(provider);
-            return self.route_again(&request, None, failure).await;
+            return self.ask_fallbacks(&best, held, request, failure).await;
         }
         if let Some(node) = self.ledger.silent_node() {
             self.release_slot(&mut failure, request).await;
             if self.models.router.retries.has_only_paused(&node).await {
-                return self.route_again(request, Some(&node), failure).await;
+                return self.route_again(request, Some(&node), failure).await.0;
             }
         }
         failure
+    }
+
+    /// Asks the `best` fallback. After crashes of own servers, each other `held` one follows, until one judges the request or crashes too.
+    async fn ask_fallbacks(
+        &self,
+        best: &str,
+        held: &[ServerName],
+        request: &ModelRequest,
+        mut routed: Routed,
+    ) -> Routed {
+        let (mut providers, own_crashes) = (vec![best], self.ledger.crashes());
+        for server in held {
+            if !providers.contains(&server.provider.as_str()) {
+                providers.push(&server.provider);
+            }
+        }
+        for provider in providers {
+            self.release_slot(&mut routed, request).await;
+            let mut request = request.clone();
+            request.provider = Some(provider.to_owned());
+            let is_judged;
+            (routed, is_judged) = self.route_again(&request, None, routed).await;
+            if is_judged
+                || self.ledger.limit() != Some(RunLimit::Crashes)
+                || self.ledger.crashes() > own_crashes
+            {
+                break;
+            }
+        }
+        routed
     }
 
     /// The silent server that gets the request again, if it has ended as `routed`.
@@ -76,16 +106,17 @@ impl ModelCall {
         let mut request = request.clone();
         request.provider = Some(server.provider);
         let node = server.node.as_ref().unwrap_or(&self.models.context.node.id);
-        self.route_again(&request, Some(node), failure).await
+        self.route_again(&request, Some(node), failure).await.0
     }
 
     /// Sends the request to its provider, and to the `paused` node if there is one. Returns the earlier `failure` if no server runs it.
+    /// Also returns whether a server has [judged](has_verdict) it.
     async fn route_again(
         &self,
         request: &ModelRequest,
         paused: Option<&NodeId>,
         failure: Routed,
-    ) -> Routed {
+    ) -> (Routed, bool) {
         let earlier_attempts = attempts(&failure.response);
         let (target, cause) = (
             format!("model {:?}", excerpt(&request.model)),
@@ -100,6 +131,7 @@ impl ModelCall {
         let attempt = self.route_once(request, paused);
         let (mut routed, has_failed) = self.ledger.with_last_attempt(attempt).await;
         let all_attempts = attempts(&routed.response).saturating_add(earlier_attempts);
+        let is_judged = has_verdict(&routed);
         let has_survived = paused.is_some_and(|node| self.is_own_server_full(node, &routed));
         if !routed.response.status().is_success() && !has_failed && !has_survived {
             routed = failure;
@@ -108,7 +140,7 @@ impl ModelCall {
             .response
             .headers_mut()
             .insert(ATTEMPTS_HEADER, all_attempts.into());
-        routed
+        (routed, is_judged)
     }
 
     /// Whether a `node` that has paused answers with 429. Its server has then survived, and the client may try again. The 429 of its

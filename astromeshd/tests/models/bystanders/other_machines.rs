@@ -77,25 +77,48 @@ async fn the_fallback_of_one_machine_answers_also_when_the_retry_budget_is_empty
 #[tokio::test(start_paused = true)]
 async fn a_second_fallback_answers_however_many_machines_have_failed() {
     with_trusted_tls(async |tls| {
-        for (machines, status) in [(2, 500), (3, 500), (3, 503), (4, 500), (4, 503)] {
-            let (own, first) = (Server::local("own").await, Server::paid(tls).await);
-            let second = Server::paid(tls).await;
-            own.set_trouble(vec![answer(500, r#"{"error":"failed"}"#)]);
-            first.set_trouble(vec![answer(status, r#"{"error":"failed"}"#)]);
-            let providers = [
-                own.provider.clone(),
-                first.provider.clone(),
-                second.provider.replace("name: paid", "name: next"),
-            ];
-            let mut all = vec![&providers[..]; machines];
-            all.insert(0, &[]);
-            let nodes = mesh(&all).await;
-            let answer = ask(&nodes[0], UNLUCKY, Form::Plain).await;
-            assert_eq!(answer, "paid", "{machines} machines, {status}");
-            join_all(nodes.into_iter().map(Daemon::kill)).await;
+        for (machines, status) in [(2, 500), (2, 503), (3, 500), (3, 503), (4, 500), (4, 503)] {
+            for (kind, own) in [("error", error(500)), ("crash", Step::Cut)] {
+                let runs = second_fallback_runs(tls, machines, own, error(status)).await;
+                assert_eq!(runs, 1, "{machines} machines, {kind}, {status}");
+            }
         }
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_fallback_gets_no_request_that_has_crashed_the_first_or_that_it_has_blocked() {
+    with_trusted_tls(async |tls| {
+        for first in [Step::Cut, error(403)] {
+            assert_eq!(second_fallback_runs(tls, 3, Step::Cut, first).await, 0);
+        }
+    })
+    .await;
+}
+
+fn error(status: u16) -> Step {
+    answer(status, r#"{"error":"failed"}"#)
+}
+
+/// Sends one chat through a gateway to machines with an own server and two fallbacks, of which only the second one answers.
+async fn second_fallback_runs(tls: &TlsAcceptor, machines: usize, own: Step, first: Step) -> usize {
+    let servers = [Server::local("own").await, Server::paid(tls).await];
+    let second = Server::paid(tls).await;
+    servers[0].set_trouble(vec![own]);
+    servers[1].set_trouble(vec![first]);
+    let providers = [
+        servers[0].provider.clone(),
+        servers[1].provider.clone(),
+        second.provider.replace("name: paid", "name: next"),
+    ];
+    let mut all = vec![&providers[..]; machines];
+    all.insert(0, &[]);
+    let nodes = mesh(&all).await;
+    let answer = ask(&nodes[0], UNLUCKY, Form::Plain).await;
+    assert_eq!(answer == "paid", second.unlucky_runs() > 0, "{answer}");
+    join_all(nodes.into_iter().map(Daemon::kill)).await;
+    second.unlucky_runs()
 }
 
 #[tokio::test(start_paused = true)]
