@@ -167,7 +167,6 @@ impl Providers {
                 candidate,
                 quote: provider.quote(&request.model, request.prefixes()),
                 has_known_slots: provider.slot_weight().is_known,
-                has_other_server: false,
             });
         }
         if quotes.len() < 2 || !quotes.iter().any(|it| it.has_known_slots) {

@@ -24,8 +24,6 @@ pub(crate) struct Quoted<'a> {
     pub(crate) candidate: Candidate<'a>,
     pub(crate) quote: PromptQuote,
     pub(crate) has_known_slots: bool,
-    /// Whether it is a node that has a server without the model too. Otherwise its other load is only runs of agents.
-    pub(crate) has_other_server: bool,
 }
 
 /// The rule for one request.
@@ -149,7 +147,7 @@ impl Cost {
                 None => {}
             }
             is_uneven |= quote.backlog_bytes > LONG_BACKLOG
-                || quote.other_load > 0 && quoted.has_other_server
+                || quote.other_load > quote.runs
                 || quote.overfills_context;
         }
         is_uneven |= rule.has_slow_member();

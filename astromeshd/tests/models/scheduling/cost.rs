@@ -186,8 +186,12 @@ async fn the_runs_of_a_node_s_agent_are_no_load() {
 
 #[tokio::test(start_paused = true)]
 async fn a_run_changes_nothing_for_short_chats() {
-    for called in 0..3 {
-        let mesh = Mesh::with_slots(1, &[32, 32]).await;
+    let servers = [Server::Slots(32), Server::OtherModel(4)];
+    for (count, called) in [1, 2]
+        .into_iter()
+        .flat_map(|count| [0, 1, 2].map(|it| (count, it)))
+    {
+        let mesh = Mesh::start(1, "", &[&servers[..count], &servers[..1]]).await;
         mesh.occupy("a", Agent, 1_000.0).await;
         super::pause(3.0).await;
         let called = [&mesh.gateways[0], &mesh.nodes[0], &mesh.nodes[1]][called];
@@ -209,7 +213,7 @@ async fn a_run_changes_nothing_for_short_chats() {
         for number in 0..12 {
             homes.push(begin(&format!("first {number}"), &question(number)).await);
         }
-        let case = format!("at {}: {homes:?}", called.name());
+        let case = format!("{count} servers, at {}: {homes:?}", called.name());
         assert_eq!(homes.iter().filter(|it| *it == "a").count(), 6, "{case}");
         for number in (0..12).rev() {
             let more = [message("assistant", "", 0), message("user", "", 0)];
@@ -217,8 +221,33 @@ async fn a_run_changes_nothing_for_short_chats() {
             let server = begin(&format!("second {number}"), &turn).await;
             assert_eq!(server, homes[number], "{number} {case}");
         }
-        let rounds = super::counted(&mesh, &["/quote"]).await;
-        assert!(sum(&rounds) <= 2 * (seconds_since(start) + 1), "{rounds:?}");
+        // Only a quote tells which of two servers is busy.
+        if count == 1 {
+            let rounds = super::counted(&mesh, &["/quote"]).await;
+            assert!(sum(&rounds) <= 2 * (seconds_since(start) + 1), "{rounds:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn runs_that_have_ended_hide_no_load_from_a_burst() {
+    let mesh = Mesh::with_slots(1, &[32, 32]).await;
+    for _ in 0..12 {
+        mesh.occupy("a", Agent, 10.0).await;
+    }
+    super::pause(3.0).await;
+    succeeded(mesh.send(0, Model, "beside the runs", 0.1)).await;
+    super::pause(10.0).await;
+    for _ in 0..12 {
+        mesh.occupy("a", Model, 100.0).await;
+    }
+    super::pause(3.0).await;
+    let names: Vec<_> = (0..8).map(|number| number.to_string()).collect();
+    for name in &names {
+        drop(mesh.send(0, Model, name, 100.0));
+    }
+    for name in &names {
+        assert_eq!(mesh.arrival(name).await.server, "b", "{name}");
     }
 }
 

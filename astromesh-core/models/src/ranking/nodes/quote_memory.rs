@@ -5,20 +5,38 @@ use crate::ranking::remembered::Remembered;
 use maia::{Name, NodeId};
 use parking_lot::Mutex;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often a short prompt pays a round trip to learn whether the load of a node is for its model.
 const LOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a number of runs is believed. They may have ended since, and chats of other gateways may have taken their place.
+const RUNS_TTL: Duration = Duration::from_secs(3);
+
 #[derive(Debug, Default)]
 pub(crate) struct QuoteMemory {
     pub(crate) models: Remembered<String, ModelMemory>,
     /// A node has a new id after a restart, and the same name.
     pub(crate) names: Remembered<NodeId, OnceLock<Name>>,
-    /// The runs of agents on each node, by its last quote.
-    pub(crate) runs: Remembered<NodeId, AtomicU32>,
+    pub(crate) runs: Remembered<NodeId, QuotedRuns>,
+}
+
+/// The runs of agents on a node, by its last quote.
+#[derive(Debug, Default)]
+pub(crate) struct QuotedRuns(Mutex<Option<(u32, Instant)>>);
+
+impl QuotedRuns {
+    pub(crate) fn set(&self, runs: u32) {
+        *self.0.lock() = Some((runs, Instant::now()));
+    }
+
+    /// 0 without a recent quote.
+    pub(crate) fn get(&self) -> u32 {
+        let recent = self.0.lock().filter(|(_, at)| at.elapsed() < RUNS_TTL);
+        recent.map_or(0, |(runs, _)| runs)
+    }
 }
 
 #[derive(Debug, Default)]
