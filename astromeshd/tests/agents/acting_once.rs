@@ -80,7 +80,7 @@ const SINGLE: [Fault; 11] = [
     Split,
 ];
 
-const PAIRS: [[Fault; 2]; 10] = [
+const PAIRS: [[Fault; 2]; 9] = [
     [Restart(OtherWorker), Stop(Worker)],
     [Split, Kill(Worker)],
     [Kill(Worker), Restart(Gateway)],
@@ -90,7 +90,6 @@ const PAIRS: [[Fault; 2]; 10] = [
     [Restart(Gateway), Kill(Worker)],
     [Pause(Worker), Restart(Gateway)],
     [Kill(Worker), Kill(OtherWorker)],
-    [Restart(OtherWorker), Kill(Worker)],
 ];
 
 /// A request. Its name begins with the step at which it waits for the first fault.
@@ -425,7 +424,7 @@ async fn play(workers: usize, faults: &[Fault]) -> Vec<String> {
         let must_answer = match faults {
             [Kill(Worker) | Restart(Worker)] => name.starts_with(['0', '2', '4']),
             // These wait for their model at both faults. The others may have lost their worker in the first one.
-            [Restart(OtherWorker), Stop(Worker) | Kill(Worker)] => {
+            [Restart(OtherWorker), Stop(Worker)] => {
                 name.starts_with('0') && scene.began_at_worker(name)
             }
             _ => false,

@@ -21,7 +21,6 @@ use crate::sessions::run_logs::LOST_TTL;
 use crate::sessions::turn_list::TurnList;
 use astromesh_core::http::response::Response;
 use astromesh_core::http::{Body, BoxError};
-use astromesh_core::ticker::Ticker;
 use astromesh_router::WatchEnd;
 use futures_util::future::join_all;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
@@ -46,9 +45,6 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the worker waits for its server to take the end of a watch.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How often the worker looks for runs that have lost their witness.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The response to a watch if the worker leaves the right to the witness.
 const RELEASED: Bytes = Bytes::from_static(b"true");
@@ -210,17 +206,6 @@ impl Takeovers {
             is_released.then_some(Ok::<_, BoxError>(Frame::data(RELEASED)))
         });
         Response::new(Body::new(StreamBody::new(end.filter_map(ready))))
-    }
-
-    /// Gives runs a new witness when theirs has stopped, or has missed a call. Runs until it is dropped.
-    pub(crate) async fn keep_witnesses(&self, ticker: Ticker) {
-        loop {
-            // The watches of later runs may still be on their way.
-            let runs = self.own.lock().clone();
-            ticker.tick(CHECK_INTERVAL).await;
-            let replaced = runs.iter().map(|(log, run)| self.replace_witness(log, run));
-            join_all(Vec::from_iter(replaced)).await;
-        }
     }
 
     /// Gives each run a witness before this node stops. A run that has lost its client is released to its witness, so that its watch
