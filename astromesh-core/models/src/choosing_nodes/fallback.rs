@@ -15,7 +15,7 @@ use crate::service::call::ModelCall;
 use crate::{ModelRequest, Models};
 use astromesh_core::api::{ATTEMPTS_HEADER, ModelServer, PROVIDER_HEADER, ROUTED_TO_HEADER};
 use astromesh_core::http::response::Response;
-use astromesh_router::{Routed, RunLimit, ServerName};
+use astromesh_router::{Routed, ServerName};
 use hyper::StatusCode;
 use maia::NodeId;
 use maia::selector::Candidate;
@@ -87,33 +87,26 @@ impl Models {
 }
 
 impl ModelCall {
-    /// Sends the request to each fallback that was `held` back, and then to the late nodes, until a server has judged it. It has ended as
-    /// `routed` so far.
+    /// Sends the request to each fallback that was `held` back, and then to the late nodes, until a server has judged it or it reaches a
+    /// limit. It has ended as `routed` so far.
     pub(super) async fn ask_held_fallbacks(
         &self,
         held: &[ServerName],
         request: &ModelRequest,
         mut routed: Routed,
     ) -> Routed {
-        let (late_nodes, mut failed) = (self.ledger.take_late_nodes(), Vec::new());
+        let late_nodes = self.ledger.take_late_nodes();
+        let is_open = |routed: &Routed| !has_verdict(routed) && self.ledger.limit().is_none();
         for server in held {
-            // The errors of many own servers must not keep the request from a service that has not failed it.
-            let may_ask =
-                |limit| limit == RunLimit::Failures && !failed.contains(&&server.provider);
-            if has_verdict(&routed) || !self.ledger.limit().is_none_or(may_ask) {
-                continue;
-            }
-            let mut request = request.clone();
-            request.provider = Some(server.provider.clone());
-            let node = server.node.as_ref().unwrap_or(&self.models.context.node.id);
-            let failures = self.ledger.failures();
-            routed = self.ask_next(node, &request, routed).await;
-            if self.ledger.failures() > failures {
-                failed.push(&server.provider);
+            if is_open(&routed) {
+                let mut request = request.clone();
+                request.provider = Some(server.provider.clone());
+                let node = server.node.as_ref().unwrap_or(&self.models.context.node.id);
+                routed = self.ask_next(node, &request, routed).await;
             }
         }
         for node in &late_nodes {
-            if !has_verdict(&routed) && self.ledger.limit().is_none() {
+            if is_open(&routed) {
                 routed = self.ask_next(node, request, routed).await;
                 // That node may have held its own.
                 self.ledger.take_held_fallbacks();
@@ -122,19 +115,15 @@ impl ModelCall {
         routed
     }
 
-    /// Sends the request to `node`, also beyond a limit. Returns the result that says more: that one, or the `last` one.
+    /// Sends the request to `node`. Returns the result that says more: that one, or the `last` one.
     async fn ask_next(&self, node: &NodeId, request: &ModelRequest, mut last: Routed) -> Routed {
         self.release_slot(&mut last, request).await;
-        let (failures, attempt) = (self.ledger.failures(), self.route_once(request, Some(node)));
-        let next = match self.ledger.limit() {
-            None => attempt.await,
-            Some(_) => self.ledger.with_last_attempt(attempt).await.0,
-        };
+        let next = self.route_once(request, Some(node)).await;
         let count = attempts(&last.response).saturating_add(attempts(&next.response));
         // Otherwise the client gets the error of its own server, as on one node.
         if has_verdict(&next)
             || next.response.status() == StatusCode::TOO_MANY_REQUESTS
-            || self.ledger.limit().is_some() && self.ledger.failures() > failures
+            || self.ledger.limit().is_some()
         {
             last = next;
         }

@@ -2,7 +2,7 @@
 //!
 //! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
 //! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, a node that has only paused gets it.
-//! Fallbacks that were [held back](super::fallback) are still due after that: a single node would have asked them after one crash.
+//! If fallbacks were [held back](super::fallback), each one has such an attempt: a single node would have reached them within the limits.
 //!
 //! A request that has left a server for its silence, and then has no answer, returns there. Nobody knows beforehand that the other
 //! servers refuse or fail it, or that the retry budget is empty.
@@ -18,7 +18,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
-use astromesh_router::{Routed, RunLimit, ServerName, can_take_over};
+use astromesh_router::{Routed, ServerName, can_take_over};
 use hyper::StatusCode;
 use maia::NodeId;
 use std::mem::replace;
@@ -27,19 +27,19 @@ use std::mem::replace;
 const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
 
 impl ModelCall {
-    /// Returns the result of the last attempt, or the `failure` if there is none. These fallbacks were `held` back.
+    /// Returns the result of the last attempt, or the `failure` if there is none.
     pub(super) async fn try_last_attempt(
         &self,
         request: &ModelRequest,
         mut failure: Routed,
-        held: &[ServerName],
     ) -> Routed {
-        let chooses_fallback = !self.sender.origin.is_node() || !held.is_empty();
-        if self.ledger.may_use_fallback()
-            && chooses_fallback
-            && let Some(best) = self.best_fallback(request).await
+        if self.ledger.may_use_each_fallback()
+            || self.ledger.may_use_fallback() && !self.sender.origin.is_node()
         {
-            return self.ask_fallbacks(&best, held, request, failure).await;
+            let providers = self.unused_fallbacks(request).await;
+            if !providers.is_empty() {
+                return self.ask_fallbacks(&providers, request, failure).await;
+            }
         }
         if let Some(node) = self.ledger.silent_node() {
             self.release_slot(&mut failure, request).await;
@@ -50,30 +50,21 @@ impl ModelCall {
         failure
     }
 
-    /// Asks the `best` fallback. After crashes of own servers, each other `held` one follows, until one judges the request or crashes too.
+    /// Asks these `providers` in turn, until one has judged the request or the ledger allows no further one.
     async fn ask_fallbacks(
         &self,
-        best: &str,
-        held: &[ServerName],
+        providers: &[String],
         request: &ModelRequest,
         mut routed: Routed,
     ) -> Routed {
-        let (mut providers, own_crashes) = (vec![best], self.ledger.crashes());
-        for server in held {
-            if !providers.contains(&server.provider.as_str()) {
-                providers.push(&server.provider);
-            }
-        }
         for provider in providers {
             self.release_slot(&mut routed, request).await;
             let mut request = request.clone();
-            request.provider = Some(provider.to_owned());
+            request.provider = Some(provider.clone());
             let is_judged;
             (routed, is_judged) = self.route_again(&request, None, routed).await;
-            if is_judged
-                || self.ledger.limit() != Some(RunLimit::Crashes)
-                || self.ledger.crashes() > own_crashes
-            {
+            self.ledger.record_used_fallback(provider);
+            if is_judged || !self.ledger.may_use_each_fallback() {
                 break;
             }
         }
@@ -131,9 +122,10 @@ impl ModelCall {
         let attempt = self.route_once(request, paused);
         let (mut routed, has_failed) = self.ledger.with_last_attempt(attempt).await;
         let all_attempts = attempts(&routed.response).saturating_add(earlier_attempts);
-        let is_judged = has_verdict(&routed);
+        // An answer that has ended early has a good status too.
+        let is_judged = has_verdict(&routed) && !has_failed;
         let has_survived = paused.is_some_and(|node| self.is_own_server_full(node, &routed));
-        if !routed.response.status().is_success() && !has_failed && !has_survived {
+        if !routed.response.status().is_success() && !is_judged && !has_failed && !has_survived {
             routed = failure;
         }
         routed
@@ -150,9 +142,11 @@ impl ModelCall {
             && !self.models.is_from_fallback(node, &routed.response)
     }
 
-    /// The name of the fallback provider with the best rank for the request, on any reachable node.
-    async fn best_fallback(&self, request: &ModelRequest) -> Option<String> {
-        let target = self.target(request).await.ok()?;
+    /// The names of the unused fallback providers on all reachable nodes. The one with the best rank for the request comes first.
+    async fn unused_fallbacks(&self, request: &ModelRequest) -> Vec<String> {
+        let Ok(target) = self.target(request).await else {
+            return Vec::new();
+        };
         let nodes = self.models.router.network.nodes_with(Service::Inference);
         let is_reachable = |id| {
             nodes
@@ -172,8 +166,14 @@ impl ModelCall {
         let usable = ranks.filter(|(rank, _)| {
             rank.name <= target.worst_name && rank.availability != Availability::Excluded
         });
-        let (_, best) = usable.min_by_key(|(rank, _)| *rank)?;
-        Some(best.name.clone())
+        let (mut usable, mut names) = (Vec::from_iter(usable), Vec::new());
+        usable.sort_by_key(|(rank, _)| *rank);
+        for (_, server) in usable {
+            if !names.contains(&server.name) && !self.ledger.has_used_fallback(&server.name) {
+                names.push(server.name.clone());
+            }
+        }
+        names
     }
 
     /// Reads the body of a `failure` into memory. It holds a slot of its node, which the next attempt may need.

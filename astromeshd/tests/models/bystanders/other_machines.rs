@@ -10,6 +10,7 @@ use lab::Link;
 use lab::servers::known_errors::KnownError;
 use lab::servers::raw::{Step, answer};
 use serde_json::json;
+use std::ops::Range;
 use std::slice::from_ref;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -77,10 +78,22 @@ async fn the_fallback_of_one_machine_answers_also_when_the_retry_budget_is_empty
 #[tokio::test(start_paused = true)]
 async fn a_second_fallback_answers_however_many_machines_have_failed() {
     with_trusted_tls(async |tls| {
-        for (machines, status) in [(2, 500), (2, 503), (3, 500), (3, 503), (4, 500), (4, 503)] {
-            for (kind, own) in [("error", error(500)), ("crash", Step::Cut)] {
-                let runs = second_fallback_runs(tls, machines, own, error(status)).await;
-                assert_eq!(runs, 1, "{machines} machines, {kind}, {status}");
+        let event = Place::FirstEvent.steps(KnownError::with("Failed to parse input"));
+        let firsts = [
+            ("500", error(500)),
+            ("503", error(503)),
+            ("event", event.unwrap()),
+        ];
+        for machines in 2..=4 {
+            for (kind, own) in [("error", error(500)), ("crash", vec![Step::Cut])] {
+                for (trouble, first) in firsts.clone() {
+                    let got = ask_two_fallbacks(tls, &vec![0..2; machines], &own, first).await;
+                    assert_eq!(
+                        got,
+                        ("paid".to_owned(), 1),
+                        "{machines} machines, {kind}, {trouble}"
+                    );
+                }
             }
         }
     })
@@ -88,37 +101,63 @@ async fn a_second_fallback_answers_however_many_machines_have_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_fallback_gets_no_request_that_has_crashed_the_first_or_that_it_has_blocked() {
+async fn the_fallback_of_each_crashed_machine_is_asked() {
     with_trusted_tls(async |tls| {
-        for first in [Step::Cut, error(403)] {
-            assert_eq!(second_fallback_runs(tls, 3, Step::Cut, first).await, 0);
+        // Chance decides which machine is asked first.
+        for lists in [[0..1, 1..2], [1..2, 0..1]].iter().cycle().take(8) {
+            let got = ask_two_fallbacks(tls, lists, &[Step::Cut], error(503)).await;
+            assert_eq!(got, ("paid".to_owned(), 1), "{lists:?}");
         }
     })
     .await;
 }
 
-fn error(status: u16) -> Step {
-    answer(status, r#"{"error":"failed"}"#)
+#[tokio::test(start_paused = true)]
+async fn after_two_crashes_the_crash_or_the_refusal_of_a_fallback_ends_the_request() {
+    with_trusted_tls(async |tls| {
+        let (lists, cut) = ([0..2, 0..2, 0..2], vec![Step::Cut]);
+        assert_eq!(ask_two_fallbacks(tls, &lists, &cut, cut.clone()).await.1, 0);
+        for status in [400, 403] {
+            let refusal = vec![answer(status, r#"{"error":"blocked"}"#)];
+            let (text, runs) = ask_two_fallbacks(tls, &lists, &cut, refusal).await;
+            assert!(
+                text.contains("blocked") && runs == 0,
+                "{status}: {text}, {runs} runs"
+            );
+        }
+    })
+    .await;
 }
 
-/// Sends one chat through a gateway to machines with an own server and two fallbacks, of which only the second one answers.
-async fn second_fallback_runs(tls: &TlsAcceptor, machines: usize, own: Step, first: Step) -> usize {
-    let servers = [Server::local("own").await, Server::paid(tls).await];
+fn error(status: u16) -> Vec<Step> {
+    vec![answer(status, r#"{"error":"failed"}"#)]
+}
+
+/// Sends one chat through a gateway to machines whose `own` servers fail it. Each one `lists` some of two fallbacks, of which the `first`
+/// one fails it too. Returns the answer, and the runs at the second one.
+async fn ask_two_fallbacks(
+    tls: &TlsAcceptor,
+    lists: &[Range<usize>],
+    own: &[Step],
+    first: Vec<Step>,
+) -> (String, usize) {
+    let (local, failing) = (Server::local("own").await, Server::paid(tls).await);
     let second = Server::paid(tls).await;
-    servers[0].set_trouble(vec![own]);
-    servers[1].set_trouble(vec![first]);
-    let providers = [
-        servers[0].provider.clone(),
-        servers[1].provider.clone(),
+    local.set_trouble(own.to_vec());
+    failing.set_trouble(first);
+    let fallbacks = [
+        failing.provider.clone(),
         second.provider.replace("name: paid", "name: next"),
     ];
-    let mut all = vec![&providers[..]; machines];
+    let machine =
+        |list: &Range<usize>| [from_ref(&local.provider), &fallbacks[list.clone()]].concat();
+    let machines: Vec<_> = lists.iter().map(machine).collect();
+    let mut all: Vec<_> = machines.iter().map(Vec::as_slice).collect();
     all.insert(0, &[]);
     let nodes = mesh(&all).await;
     let answer = ask(&nodes[0], UNLUCKY, Form::Plain).await;
-    assert_eq!(answer == "paid", second.unlucky_runs() > 0, "{answer}");
     join_all(nodes.into_iter().map(Daemon::kill)).await;
-    second.unlucky_runs()
+    (answer, second.unlucky_runs())
 }
 
 #[tokio::test(start_paused = true)]
