@@ -45,7 +45,7 @@ impl Ranking for ModelTarget<'_> {
         member.preference += order::among_nodes(&rank.best, || {
             !self.request.was_refused && self.has_own_server_beside(member.id())
         });
-        member.other_load = self.runs_on(member);
+        member.other_load = self.unrelated_load(member);
         member.servers = rank.servers;
         member.slots = rank.slots.map(|slots| slots.count);
         (member.warm_up, member.swap) = (rank.best.warm_up, rank.best.swap);

@@ -16,6 +16,7 @@ use maia::NodeId;
 use maia::selector::{LowestCost, Prompt};
 use parking_lot::Mutex;
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ pub(super) struct ModelTarget<'a> {
     pub(super) is_of_other_node: bool,
     /// The cache-aware rule, if the nodes were asked about the prompt.
     pub(super) cost: OnceLock<LowestCost>,
+    /// The requests that the nodes then had at servers without the model.
+    pub(super) other_loads: OnceLock<BTreeMap<NodeId, u32>>,
     /// The node that has the request now, and since when.
     pub(super) open: Mutex<Option<(NodeId, Instant)>>,
     /// The nodes whose servers have failed the request in a way for which the request may be the reason.

@@ -1,5 +1,5 @@
 //! Which requests go to the node or the server with the lowest cost, and what that is made of. Long prompts do. Short ones do if the
-//! requests in flight would mislead: a server has a long backlog or a full context, is slow, or shares its node with the server of another model.
+//! requests in flight would mislead: a server has a long backlog or a full context, or is slow.
 
 use crate::ModelRequest;
 use astromesh_core::api::PromptQuote;
@@ -62,7 +62,7 @@ impl Quoted<'_> {
         self.candidate
             .load
             .in_flight()
-            .saturating_sub(self.quote.other_load)
+            .saturating_sub(self.quote.unrelated_load())
             .into()
     }
 
@@ -130,7 +130,7 @@ impl Cost {
             } = quoted;
             let id = || candidate.id().clone();
             rule.set_backlog(id(), quote.backlog_bytes);
-            rule.set_other_load(id(), quote.other_load);
+            rule.set_other_load(id(), quote.unrelated_load());
             rule.set_replaced(
                 id(),
                 quote.replaced_bytes,
@@ -146,9 +146,7 @@ impl Cost {
                 Some(speed) => rule.set_min_speed(id(), speed),
                 None => {}
             }
-            is_uneven |= quote.backlog_bytes > LONG_BACKLOG
-                || quote.other_load > quote.runs
-                || quote.overfills_context;
+            is_uneven |= quote.backlog_bytes > LONG_BACKLOG || quote.overfills_context;
         }
         is_uneven |= rule.has_slow_member();
         if let Some(prompt) = request.prompt() {

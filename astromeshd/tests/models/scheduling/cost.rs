@@ -123,6 +123,17 @@ async fn the_time_for_whole_answers_does_not_keep_a_conversation_from_an_idle_se
     assert_eq!(seconds_since(start), 5);
 }
 
+/// Sends so many long requests to the second server of the node `a`.
+fn ask_other_server(mesh: &Mesh, count: usize) {
+    for _ in 0..count {
+        let mut request = post(CHAT, &json!({"model": "other", "test": {"seconds": 100}}));
+        request
+            .headers_mut()
+            .insert("x-astromesh-provider", "a1".parse().unwrap());
+        drop(send(&mesh.gateways[0], request));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_requests_of_a_node_s_other_server_are_no_load() {
     for kib in [8, 0] {
@@ -135,13 +146,7 @@ async fn the_requests_of_a_node_s_other_server_are_no_load() {
             ],
         )
         .await;
-        for _ in 0..20 {
-            let mut request = post(CHAT, &json!({"model": "other", "test": {"seconds": 100}}));
-            request
-                .headers_mut()
-                .insert("x-astromesh-provider", "a1".parse().unwrap());
-            drop(send(&mesh.gateways[0], request));
-        }
+        ask_other_server(&mesh, 20);
         super::pause(1.0).await;
         let mut servers = String::new();
         for number in 0..8 {
@@ -185,14 +190,16 @@ async fn the_runs_of_a_node_s_agent_are_no_load() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_changes_nothing_for_short_chats() {
+async fn a_run_or_another_server_changes_nothing_for_short_chats() {
     let servers = [Server::Slots(32), Server::OtherModel(4)];
-    for (count, called) in [1, 2]
+    // The servers of `a`, and the requests at the second one.
+    for (count, others, called) in [(1, 0), (2, 0), (2, 4)]
         .into_iter()
-        .flat_map(|count| [0, 1, 2].map(|it| (count, it)))
+        .flat_map(|(count, others)| [0, 1, 2].map(|it| (count, others, it)))
     {
         let mesh = Mesh::start(1, "", &[&servers[..count], &servers[..1]]).await;
         mesh.occupy("a", Agent, 1_000.0).await;
+        ask_other_server(&mesh, others);
         super::pause(3.0).await;
         let called = [&mesh.gateways[0], &mesh.nodes[0], &mesh.nodes[1]][called];
         let start = Instant::now();
@@ -213,7 +220,10 @@ async fn a_run_changes_nothing_for_short_chats() {
         for number in 0..12 {
             homes.push(begin(&format!("first {number}"), &question(number)).await);
         }
-        let case = format!("{count} servers, at {}: {homes:?}", called.name());
+        let case = format!(
+            "{count} servers, {others} others, at {}: {homes:?}",
+            called.name()
+        );
         assert_eq!(homes.iter().filter(|it| *it == "a").count(), 6, "{case}");
         for number in (0..12).rev() {
             let more = [message("assistant", "", 0), message("user", "", 0)];
@@ -249,6 +259,42 @@ async fn runs_that_have_ended_hide_no_load_from_a_burst() {
     for name in &names {
         assert_eq!(mesh.arrival(name).await.server, "b", "{name}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn runs_are_no_load_for_a_burst_after_a_quiet_time() {
+    let mesh = Mesh::with_slots(1, &[32, 32]).await;
+    for _ in 0..6 {
+        mesh.occupy("a", Agent, 100.0).await;
+    }
+    super::pause(5.0).await;
+    let names: Vec<_> = (0..12).map(|number| number.to_string()).collect();
+    for name in &names {
+        drop(mesh.send(0, Model, name, 100.0));
+    }
+    let mut servers = String::new();
+    for name in &names {
+        servers += &mesh.arrival(name).await.server;
+    }
+    assert_eq!(servers.matches('a').count(), 6, "{servers}");
+}
+
+/// A gateway of release 0.2.0 would otherwise choose by the lowest cost for each short chat.
+#[tokio::test(start_paused = true)]
+async fn a_quote_keeps_runs_apart_from_the_load_of_other_servers() {
+    let mesh = Mesh::with_slots(1, &[32]).await;
+    mesh.occupy("a", Agent, 100.0).await;
+    let question = json!({"model": {"name": "m"}, "prefixes": []});
+    let mut request = post("/v1/mesh/quote", &question);
+    let (headers, sender) = (request.headers_mut(), mesh.gateways[0].id());
+    headers.insert("x-astromesh-hops", 1.into());
+    headers.insert("x-astromesh-node-id", sender.as_str().parse().unwrap());
+    let quote: Value = send(&mesh.nodes[0], request).await.unwrap().json().unwrap();
+    assert_eq!(
+        (&quote["other_load"], &quote["runs"]),
+        (&json!(0), &json!(1)),
+        "{quote}"
+    );
 }
 
 /// The sum of the counters in these lines of metrics.

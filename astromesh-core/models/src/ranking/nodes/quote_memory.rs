@@ -46,17 +46,29 @@ pub(crate) struct ModelMemory {
     pub(crate) is_uneven: AtomicBool,
     /// Whether they showed a slow node. The few fast ones may then be anywhere, so all are asked.
     pub(crate) has_slow_node: AtomicBool,
-    last_load_check: Mutex<Option<Instant>>,
+    load_check: Mutex<LoadCheck>,
+}
+
+/// When a request last began to ask what the nodes are busy with, and when a round of quotes last ended.
+#[derive(Debug, Default)]
+struct LoadCheck {
+    begun: Option<Instant>,
+    ended: Option<Instant>,
 }
 
 impl ModelMemory {
-    /// Whether the present request is to ask what the nodes are busy with.
+    /// Whether the present request is to ask what the nodes are busy with. After a quiet time, each request of a burst does.
     pub(crate) fn take_load_check(&self) -> bool {
-        let mut last = self.last_load_check.lock();
-        let is_due = last.is_none_or(|last| last.elapsed() >= LOAD_CHECK_INTERVAL);
+        let mut last = self.load_check.lock();
+        let is_older = |time: Option<Instant>, age| time.is_none_or(|it| it.elapsed() >= age);
+        let is_due = is_older(last.begun, LOAD_CHECK_INTERVAL) || is_older(last.ended, RUNS_TTL);
         if is_due {
-            *last = Some(Instant::now());
+            last.begun = Some(Instant::now());
         }
         is_due
+    }
+
+    pub(crate) fn end_load_check(&self) {
+        self.load_check.lock().ended = Some(Instant::now());
     }
 }
