@@ -22,6 +22,7 @@ use astromesh_router::{Routed, ServerName, can_take_over};
 use hyper::StatusCode;
 use maia::NodeId;
 use std::mem::replace;
+use std::slice::from_ref;
 
 /// The longest body with which a node ends a request: an unfinished answer that it has held, and the last part of it.
 const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
@@ -36,10 +37,7 @@ impl ModelCall {
         if self.ledger.may_use_each_fallback()
             || self.ledger.may_use_fallback() && !self.sender.origin.is_node()
         {
-            let providers = self.unused_fallbacks(request).await;
-            if !providers.is_empty() {
-                return self.ask_fallbacks(&providers, request, failure).await;
-            }
+            failure = self.ask_fallbacks(request, failure).await;
         }
         if let Some(node) = self.ledger.silent_node() {
             self.release_slot(&mut failure, request).await;
@@ -50,22 +48,32 @@ impl ModelCall {
         failure
     }
 
-    /// Asks these `providers` in turn, until one has judged the request or the ledger allows no further one.
-    async fn ask_fallbacks(
-        &self,
-        providers: &[String],
-        request: &ModelRequest,
-        mut routed: Routed,
-    ) -> Routed {
-        for provider in providers {
-            self.release_slot(&mut routed, request).await;
-            let mut request = request.clone();
-            request.provider = Some(provider.clone());
-            let is_judged;
-            (routed, is_judged) = self.route_again(&request, None, routed).await;
-            self.ledger.record_used_fallback(provider);
-            if is_judged || !self.ledger.may_use_each_fallback() {
-                break;
+    /// Asks the unused fallbacks in turn, until one has judged the request or the ledger allows no further one. If they have had only one
+    /// run then, that is repeated: its error may have passed, or the name may stand for another service on the next machine.
+    async fn ask_fallbacks(&self, request: &ModelRequest, mut routed: Routed) -> Routed {
+        let providers = self.fallback_names(request).await;
+        for is_repeat in [false, true] {
+            for provider in &providers {
+                let used = self.ledger.used_fallbacks();
+                let is_due = match is_repeat {
+                    false => !used.contains(provider),
+                    true => used == from_ref(provider),
+                };
+                if !is_due {
+                    continue;
+                }
+                self.release_slot(&mut routed, request).await;
+                let mut request = request.clone();
+                request.provider = Some(provider.clone());
+                let is_judged;
+                (routed, is_judged) = self.route_again(&request, None, routed).await;
+                if is_judged {
+                    // Its stream may still break.
+                    self.ledger.record_used_fallback(provider);
+                }
+                if is_judged || !self.ledger.may_use_each_fallback() {
+                    return routed;
+                }
             }
         }
         routed
@@ -125,8 +133,12 @@ impl ModelCall {
         // An answer that has ended early has a good status too.
         let is_judged = has_verdict(&routed) && !has_failed;
         let has_survived = paused.is_some_and(|node| self.is_own_server_full(node, &routed));
-        if !routed.response.status().is_success() && !is_judged && !has_failed && !has_survived {
-            routed = failure;
+        if !routed.response.status().is_success() && !has_failed && !has_survived {
+            // A plain proxy would still be waiting for the silent server, which may accept what the fallback refuses.
+            match is_judged && !self.ledger.has_silent_server() {
+                true => self.advise_retry(&mut routed.response),
+                false => routed = failure,
+            }
         }
         routed
             .response
@@ -142,8 +154,8 @@ impl ModelCall {
             && !self.models.is_from_fallback(node, &routed.response)
     }
 
-    /// The names of the unused fallback providers on all reachable nodes. The one with the best rank for the request comes first.
-    async fn unused_fallbacks(&self, request: &ModelRequest) -> Vec<String> {
+    /// The names of the fallback providers on all reachable nodes. The one with the best rank for the request comes first.
+    async fn fallback_names(&self, request: &ModelRequest) -> Vec<String> {
         let Ok(target) = self.target(request).await else {
             return Vec::new();
         };
@@ -169,7 +181,7 @@ impl ModelCall {
         let (mut usable, mut names) = (Vec::from_iter(usable), Vec::new());
         usable.sort_by_key(|(rank, _)| *rank);
         for (_, server) in usable {
-            if !names.contains(&server.name) && !self.ledger.has_used_fallback(&server.name) {
+            if !names.contains(&server.name) {
                 names.push(server.name.clone());
             }
         }

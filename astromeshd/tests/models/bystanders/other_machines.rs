@@ -8,7 +8,7 @@ use astromeshd::Daemon;
 use futures_util::future::join_all;
 use lab::Link;
 use lab::servers::known_errors::KnownError;
-use lab::servers::raw::{Step, answer};
+use lab::servers::raw::{Step, answer, part, stream};
 use serde_json::json;
 use std::ops::Range;
 use std::slice::from_ref;
@@ -95,6 +95,36 @@ async fn a_second_fallback_answers_however_many_machines_have_failed() {
                     );
                 }
             }
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_fallback_answers_after_two_crashes_and_a_broken_stream() {
+    with_trusted_tls(async |tls| {
+        let role = json!({"choices": [{"delta": {"role": "assistant"}}]});
+        let broken = vec![stream(), part(&format!("data: {role}\n\n")), Step::Cut];
+        let got = ask_two_fallbacks(tls, &[0..2, 0..2], &[Step::Cut], broken).await;
+        assert_eq!(got, ("paid".to_owned(), 1));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_fallback_gets_two_runs_however_many_machines_have_failed() {
+    with_trusted_tls(async |tls| {
+        for machines in 2..=4 {
+            let (own, paid) = (Server::local("own").await, Server::paid(tls).await);
+            own.set_trouble(error(500));
+            paid.set_trouble(error(500));
+            let both = [own.provider.clone(), paid.provider.clone()];
+            let mut all = vec![&both[..]; machines];
+            all.insert(0, &[]);
+            let nodes = mesh(&all).await;
+            ask(&nodes[0], UNLUCKY, Form::Plain).await;
+            assert_eq!(paid.unlucky_runs(), 2, "{machines} machines");
+            join_all(nodes.into_iter().map(Daemon::kill)).await;
         }
     })
     .await;

@@ -92,6 +92,8 @@ async fn a_fallback_gets_one_attempt() {
     assert_eq!(ask(4, answer(200, GOOD)).await, (200, 2, 1));
     assert_eq!(ask(4, answer(500, ENGINE_DIED)).await, (500, 2, 1));
     assert_eq!(ask(4, answer(429, "{}")).await, (502, 2, 1));
+    // SDKs repeat a request after this status, unless the header forbids it.
+    assert_eq!(ask(4, answer(409, "{}")).await, (409, 2, 1));
 }
 
 #[tokio::test]
