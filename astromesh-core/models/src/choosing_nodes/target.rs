@@ -17,6 +17,7 @@ use maia::selector::{LowestCost, Prompt};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
@@ -38,6 +39,8 @@ pub(super) struct ModelTarget<'a> {
     pub(super) cost: OnceLock<LowestCost>,
     /// The requests that the nodes then had at servers without the model.
     pub(super) other_loads: OnceLock<BTreeMap<NodeId, u32>>,
+    /// Whether it is known how much of the load of each node are runs of agents.
+    pub(super) knows_all_runs: AtomicBool,
     /// The node that has the request now, and since when.
     pub(super) open: Mutex<Option<(NodeId, Instant)>>,
     /// The nodes whose servers have failed the request in a way for which the request may be the reason.

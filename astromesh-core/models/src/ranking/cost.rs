@@ -62,7 +62,7 @@ impl Quoted<'_> {
         self.candidate
             .load
             .in_flight()
-            .saturating_sub(self.quote.unrelated_load())
+            .saturating_sub(self.candidate.other_load)
             .into()
     }
 
@@ -130,7 +130,7 @@ impl Cost {
             } = quoted;
             let id = || candidate.id().clone();
             rule.set_backlog(id(), quote.backlog_bytes);
-            rule.set_other_load(id(), quote.unrelated_load());
+            rule.set_other_load(id(), candidate.other_load);
             rule.set_replaced(
                 id(),
                 quote.replaced_bytes,

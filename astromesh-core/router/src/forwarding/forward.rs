@@ -19,6 +19,8 @@ use hyper::header::CONNECTION;
 use hyper::http::request::Parts;
 use maia::selector::{MemberLoad, Permit, RequestGuard};
 use maia::{NodeId, Url};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -48,8 +50,8 @@ pub(crate) struct Forwarder {
     network: Arc<Network>,
     health: Arc<HealthChecks>,
     liveness: LivenessChecks,
-    /// Counts the requests in flight to other nodes that are for no model.
-    pub(crate) runs: Arc<MemberLoad>,
+    /// Counts the requests in flight to each other node that are for no model.
+    runs: Mutex<BTreeMap<NodeId, Arc<MemberLoad>>>,
 }
 
 impl Forwarder {
@@ -64,13 +66,26 @@ impl Forwarder {
             network: Arc::clone(network),
             health: Arc::clone(health),
             liveness,
-            runs: Arc::default(),
+            runs: Mutex::default(),
         }
     }
 
     /// The connections to the node at `url`.
     pub(crate) fn connections(&self, url: &Url) -> &Pool {
         self.network.connections(url)
+    }
+
+    /// How many requests in flight to this node are for no model.
+    pub(crate) fn runs(&self, id: &NodeId) -> u32 {
+        self.runs.lock().get(id).map_or(0, |runs| runs.from_here())
+    }
+
+    fn begin_run(&self, id: &NodeId) -> RequestGuard {
+        let mut all = self.runs.lock();
+        if !all.contains_key(id) {
+            all.retain(|_, runs| runs.from_here() > 0);
+        }
+        all.entry(id.clone()).or_default().begin()
     }
 
     /// A connection to the node has failed in a way that only a health check can judge.
@@ -108,7 +123,7 @@ impl InFlight {
 
     pub(crate) fn with_member(mut self, id: &NodeId, url: &Url, service: Service) -> Self {
         self.forwarder.health.end_pause();
-        self.run = (service != Service::Inference).then(|| self.forwarder.runs.begin());
+        self.run = (service != Service::Inference).then(|| self.forwarder.begin_run(id));
         self.member = Some(AskedNode::new(id, url));
         self
     }

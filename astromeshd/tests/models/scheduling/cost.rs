@@ -279,6 +279,48 @@ async fn runs_are_no_load_for_a_burst_after_a_quiet_time() {
     assert_eq!(servers.matches('a').count(), 6, "{servers}");
 }
 
+/// Sends six long chats to the node `a`, and returns their servers.
+async fn six_chats_at_a(mesh: &Mesh) -> String {
+    let mut servers = String::new();
+    for number in 0..6 {
+        let name = number.to_string();
+        drop(send(&mesh.nodes[0], request(Model, &name, 100.0)));
+        servers += &mesh.arrival(&name).await.server;
+    }
+    servers
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_counts_its_own_runs_if_it_cannot_know_those_of_another() {
+    let guessed = [Server::Unknown(32)];
+    let mesh = Mesh::start(1, "", &[&guessed, &guessed]).await;
+    for node in ["a", "b"].repeat(4) {
+        mesh.occupy(node, Agent, 100.0).await;
+    }
+    super::pause(5.0).await;
+    let servers = six_chats_at_a(&mesh).await;
+    assert_eq!(servers.matches('a').count(), 3, "{servers}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_runs_that_a_node_has_just_sent_are_no_load() {
+    let mesh = Mesh::with_slots(1, &[32, 32]).await;
+    for node in ["a", "b"] {
+        mesh.occupy(node, Model, 100.0).await;
+    }
+    super::pause(5.0).await;
+    succeeded(send(&mesh.nodes[0], request(Model, "asks for quotes", 0.0))).await;
+    for number in 0..12 {
+        drop(send(
+            &mesh.nodes[0],
+            request(Agent, &format!("run {number}"), 100.0),
+        ));
+    }
+    mesh.arrival("run 11").await;
+    let servers = six_chats_at_a(&mesh).await;
+    assert_eq!(servers.matches('a').count(), 3, "{servers}");
+}
+
 /// A gateway of release 0.2.0 would otherwise choose by the lowest cost for each short chat.
 #[tokio::test(start_paused = true)]
 async fn a_quote_keeps_runs_apart_from_the_load_of_other_servers() {

@@ -23,7 +23,7 @@ pub(crate) struct QuoteMemory {
     pub(crate) runs: Remembered<NodeId, QuotedRuns>,
 }
 
-/// The runs of agents on a node, by its last quote.
+/// The runs of agents on a node that this gateway has not sent, by its last quote.
 #[derive(Debug, Default)]
 pub(crate) struct QuotedRuns(Mutex<Option<(u32, Instant)>>);
 
@@ -32,10 +32,10 @@ impl QuotedRuns {
         *self.0.lock() = Some((runs, Instant::now()));
     }
 
-    /// 0 without a recent quote.
-    pub(crate) fn get(&self) -> u32 {
+    /// `None` without a recent quote.
+    pub(crate) fn get(&self) -> Option<u32> {
         let recent = self.0.lock().filter(|(_, at)| at.elapsed() < RUNS_TTL);
-        recent.map_or(0, |(runs, _)| runs)
+        recent.map(|(runs, _)| runs)
     }
 }
 
