@@ -18,7 +18,7 @@ use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
-use astromesh_router::{Routed, ServerName, can_take_over};
+use astromesh_router::{Routed, ServerName, can_take_over, is_server_error};
 use hyper::StatusCode;
 use maia::NodeId;
 use std::mem::replace;
@@ -64,7 +64,7 @@ impl ModelCall {
                 }
                 self.release_slot(&mut routed, request).await;
                 let mut request = request.clone();
-                request.provider = Some(provider.clone());
+                (request.provider, request.needs_fallback) = (Some(provider.clone()), true);
                 let is_judged;
                 (routed, is_judged) = self.route_again(&request, None, routed).await;
                 if is_judged {
@@ -131,7 +131,7 @@ impl ModelCall {
         let (mut routed, has_failed) = self.ledger.with_last_attempt(attempt).await;
         let all_attempts = attempts(&routed.response).saturating_add(earlier_attempts);
         // An answer that has ended early has a good status too.
-        let is_judged = has_verdict(&routed) && !has_failed;
+        let is_judged = has_verdict(&routed) && !is_server_error(&routed.response);
         let has_survived = paused.is_some_and(|node| self.is_own_server_full(node, &routed));
         if !routed.response.status().is_success() && !has_failed && !has_survived {
             // A plain proxy would still be waiting for the silent server, which may accept what the fallback refuses.
@@ -179,6 +179,10 @@ impl ModelCall {
             rank.name <= target.worst_name && rank.availability != Availability::Excluded
         });
         let (mut usable, mut names) = (Vec::from_iter(usable), Vec::new());
+        // The others are the owner's servers, which the request may crash.
+        if usable.iter().any(|(rank, _)| rank.is_paid_fallback()) {
+            usable.retain(|(rank, _)| rank.is_paid_fallback());
+        }
         usable.sort_by_key(|(rank, _)| *rank);
         for (_, server) in usable {
             if !names.contains(&server.name) {

@@ -130,7 +130,10 @@ impl ModelTarget<'_> {
     /// The same with what has happened to this request before. `None` if the node must not get it.
     pub(super) fn usable_rank(&self, node: &Candidate<'_>) -> Option<NodeRank> {
         let mut rank = self.rank(node)?;
-        if rank.best.name > self.worst_name || self.would_cut(node.id(), &rank.best) {
+        if rank.best.name > self.worst_name
+            || self.would_cut(node.id(), &rank.best)
+            || self.request.needs_fallback && !rank.best.is_fallback
+        {
             return None;
         }
         let may_be_own_error =

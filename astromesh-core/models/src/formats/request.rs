@@ -71,6 +71,8 @@ pub struct ModelRequest {
     pub(crate) is_restart: bool,
     /// Whether it is sent again because an event has refused it. That server is still ready, and must not come before a fallback.
     pub(crate) was_refused: bool,
+    /// Whether only a fallback may get it. On another node, the name of its provider may be that of an own server.
+    pub(crate) needs_fallback: bool,
     /// Why no server could continue its answer, whatever that has said so far.
     pub(crate) continuation_obstacle: Option<&'static str>,
     /// The digest of the model that is to answer, if servers have several under its name.
@@ -245,6 +247,7 @@ impl ModelRequest {
             appended_bytes: None,
             is_restart: false,
             was_refused: false,
+            needs_fallback: false,
             continuation_obstacle: fields.continuation_obstacle(api),
             runner_fields: fields.runner_fields(api).map(Arc::new),
             digest: None,

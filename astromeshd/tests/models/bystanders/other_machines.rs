@@ -103,9 +103,7 @@ async fn a_second_fallback_answers_however_many_machines_have_failed() {
 #[tokio::test(start_paused = true)]
 async fn a_second_fallback_answers_after_two_crashes_and_a_broken_stream() {
     with_trusted_tls(async |tls| {
-        let role = json!({"choices": [{"delta": {"role": "assistant"}}]});
-        let broken = vec![stream(), part(&format!("data: {role}\n\n")), Step::Cut];
-        let got = ask_two_fallbacks(tls, &[0..2, 0..2], &[Step::Cut], broken).await;
+        let got = ask_two_fallbacks(tls, &[0..2, 0..2], &[Step::Cut], broken_stream()).await;
         assert_eq!(got, ("paid".to_owned(), 1));
     })
     .await;
@@ -126,6 +124,49 @@ async fn the_only_fallback_gets_two_runs_however_many_machines_have_failed() {
             assert_eq!(paid.unlucky_runs(), 2, "{machines} machines");
             join_all(nodes.into_iter().map(Daemon::kill)).await;
         }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_own_server_takes_the_last_attempt_from_a_paid_fallback() {
+    with_trusted_tls(async |tls| {
+        // Chance decides which machines are asked first.
+        for is_behind_service in [false, true].repeat(4) {
+            let own = join_all([(); 3].map(|()| Server::local("own"))).await;
+            let paid = Server::paid(tls).await;
+            for server in &own {
+                server.set_trouble(vec![Step::Cut]);
+            }
+            let usual = |place: usize| [own[place].provider.clone(), paid.provider.clone()];
+            let third = match is_behind_service {
+                true => vec![paid.without_model(), own[2].provider.clone()],
+                false => vec![own[2].provider.replace("name: own", "name: paid")],
+            };
+            let nodes = mesh(&[&[], &usual(0), &usual(1), &third]).await;
+            let answer = ask(&nodes[0], UNLUCKY, Form::Plain).await;
+            let crashed = own.iter().filter(|it| it.unlucky_runs() > 0);
+            assert_eq!(crashed.count(), 2, "{third:?}");
+            // A server behind a service is a fallback too. If the request begins there, it has had its fallback.
+            if !is_behind_service || own[2].unlucky_runs() == 0 {
+                assert_eq!(answer, "paid", "{third:?}");
+            }
+            join_all(nodes.into_iter().map(Daemon::kill)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paid_stream_that_always_breaks_runs_three_times() {
+    with_trusted_tls(async |tls| {
+        let (own, paid) = (Server::local("own").await, Server::paid(tls).await);
+        own.set_trouble(error(503));
+        paid.set_trouble(broken_stream());
+        let both = [own.provider.clone(), paid.provider.clone()];
+        let nodes = mesh(&[&[], &both, &both]).await;
+        ask(&nodes[0], UNLUCKY, Form::Plain).await;
+        assert_eq!(paid.unlucky_runs(), 3);
     })
     .await;
 }
@@ -157,6 +198,11 @@ async fn after_two_crashes_the_crash_or_the_refusal_of_a_fallback_ends_the_reque
         }
     })
     .await;
+}
+
+fn broken_stream() -> Vec<Step> {
+    let role = json!({"choices": [{"delta": {"role": "assistant"}}]});
+    vec![stream(), part(&format!("data: {role}\n\n")), Step::Cut]
 }
 
 fn error(status: u16) -> Vec<Step> {
