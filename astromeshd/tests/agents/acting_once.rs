@@ -454,6 +454,7 @@ async fn no_fault_makes_a_tool_act_twice() {
             .take(search_size(1, 3))
             .map(move |workers| play(workers, faults))
     });
-    let wrong = stream::iter(scenes).buffer_unordered(4).concat().await;
+    // A scene has up to six daemons. With more at once, two cores can delay a handover beyond its limit.
+    let wrong = stream::iter(scenes).buffer_unordered(2).concat().await;
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
