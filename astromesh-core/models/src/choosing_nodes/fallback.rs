@@ -7,7 +7,6 @@
 //!
 //! A node of release 0.2.0 neither gives that order nor obeys it, and so pays as soon as its own servers have failed.
 
-use crate::choosing_nodes::last_attempt::attempts;
 use crate::choosing_nodes::target::ModelTarget;
 use crate::health::breaker::circuit::Availability;
 use crate::ranking::ServerRank;
@@ -136,4 +135,12 @@ impl ModelCall {
 pub(super) fn has_verdict(routed: &Routed) -> bool {
     let response = &routed.response;
     response.headers().contains_key(ROUTED_TO_HEADER) && !response.status().is_server_error()
+}
+
+/// How many nodes were tried for a response.
+pub(super) fn attempts(response: &Response) -> u32 {
+    let count = response.headers().get(ATTEMPTS_HEADER);
+    count
+        .and_then(|count| count.to_str().ok()?.parse().ok())
+        .unwrap_or(0)
 }

@@ -8,13 +8,12 @@
 //! servers refuse or fail it, or that the retry budget is empty.
 
 use crate::ModelRequest;
-use crate::choosing_nodes::fallback::has_verdict;
+use crate::choosing_nodes::fallback::{attempts, has_verdict};
 use crate::health::breaker::circuit::Availability;
 use crate::ranking::ServerRank;
 use crate::service::call::ModelCall;
 use astromesh_core::api::ATTEMPTS_HEADER;
 use astromesh_core::config::settings::Service;
-use astromesh_core::http::response::Response;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
 use astromesh_core::text::excerpt;
@@ -210,12 +209,4 @@ impl ModelCall {
             }
         }
     }
-}
-
-/// How many nodes were tried for a response.
-pub(super) fn attempts(response: &Response) -> u32 {
-    let count = response.headers().get(ATTEMPTS_HEADER);
-    count
-        .and_then(|count| count.to_str().ok()?.parse().ok())
-        .unwrap_or(0)
 }
