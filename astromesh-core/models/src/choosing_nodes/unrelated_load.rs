@@ -1,7 +1,7 @@
 //! The requests on a node that do not delay the server of a model: the runs of agents, and the requests at its other servers.
 //!
-//! A gateway knows its own runs, and those that it has forwarded. Only a quote tells it of the others. It leaves runs out on all nodes or
-//! on none, or the nodes whose runs it knows would get more than their share.
+//! A gateway knows its own runs, and those that it has forwarded. It learns of other runs from quotes. It subtracts runs
+//! only while it knows them for every node. Otherwise the nodes with known runs would look idle, and get too many requests.
 
 use crate::choosing_nodes::target::ModelTarget;
 use astromesh_core::api::PromptQuote;

@@ -71,7 +71,7 @@ pub struct ModelRequest {
     pub(crate) is_restart: bool,
     /// Whether it is sent again because an event has refused it. That server is still ready, and must not come before a fallback.
     pub(crate) was_refused: bool,
-    /// Whether only a fallback may get it. On another node, the name of its provider may be that of an own server.
+    /// Whether only a fallback may get it. The provider's name is not enough: another node may use that name for an own server.
     pub(crate) needs_fallback: bool,
     /// Why no server could continue its answer, whatever that has said so far.
     pub(crate) continuation_obstacle: Option<&'static str>,

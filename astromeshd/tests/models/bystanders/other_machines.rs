@@ -209,8 +209,8 @@ fn error(status: u16) -> Vec<Step> {
     vec![answer(status, r#"{"error":"failed"}"#)]
 }
 
-/// Sends one chat through a gateway to machines whose `own` servers fail it. Each one `lists` some of two fallbacks, of which the `first`
-/// one fails it too. Returns the answer, and the runs at the second one.
+/// Sends one chat through a gateway to machines whose `own` servers fail it. There are two fallbacks, and `lists` says which of them
+/// each machine has. The `first` fallback fails the chat too. Returns the answer, and the runs at the second fallback.
 async fn ask_two_fallbacks(
     tls: &TlsAcceptor,
     lists: &[Range<usize>],

@@ -123,7 +123,7 @@ async fn the_time_for_whole_answers_does_not_keep_a_conversation_from_an_idle_se
     assert_eq!(seconds_since(start), 5);
 }
 
-/// Sends so many long requests to the second server of the node `a`.
+/// Sends `count` long requests to the second server of the node `a`.
 fn ask_other_server(mesh: &Mesh, count: usize) {
     for _ in 0..count {
         let mut request = post(CHAT, &json!({"model": "other", "test": {"seconds": 100}}));
