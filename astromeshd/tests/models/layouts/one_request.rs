@@ -38,6 +38,8 @@ enum Variant {
     DeafBefore,
     /// Both have it, and the fallback is full.
     FallbackRefuses,
+    /// Both have it, and the fallback calls the request invalid.
+    FallbackRejects,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -120,8 +122,8 @@ impl Scenario for OneRequest {
     fn all(has_fallback: bool) -> Vec<Self> {
         let mut all = Vec::new();
         use Variant::{
-            Both, DeafBefore, FallbackRefuses, First, FirstRefuses, Leaves, SecondCrashes,
-            SecondRefuses,
+            Both, DeafBefore, FallbackRefuses, FallbackRejects, First, FirstRefuses, Leaves,
+            SecondCrashes, SecondRefuses,
         };
         let returns = [
             SecondRefuses,
@@ -129,6 +131,7 @@ impl Scenario for OneRequest {
             SecondCrashes,
             DeafBefore,
             FallbackRefuses,
+            FallbackRejects,
         ];
         for variant in [First, Both, Leaves].into_iter().chain(returns) {
             for form in [Form::Whole, Form::Stream] {
@@ -141,7 +144,8 @@ impl Scenario for OneRequest {
                     Leaves => faults.retain(is_silent),
                     // A fallback that works would answer.
                     _ => faults.retain(|fault| {
-                        *fault == Deaf(Nothing) && has_fallback == (variant == FallbackRefuses)
+                        *fault == Deaf(Nothing)
+                            && has_fallback == matches!(variant, FallbackRefuses | FallbackRejects)
                     }),
                 }
                 all.extend(faults.into_iter().map(|fault| Self {
@@ -190,7 +194,13 @@ impl Scenario for OneRequest {
             (Variant::Leaves, _) => (second, [1, 1, 0], 1..2),
             // A plain proxy would have waited for the deaf server.
             (Variant::SecondRefuses | Variant::SecondCrashes, _) => ("first", [2, 1, 0], 7..12),
-            (Variant::FallbackRefuses, _) => ("second", [1, 2, 1], 10..17),
+            // A node repeats its first stream to a server after a 400, in case that does not know `stream_options`.
+            (Variant::FallbackRejects, _) if self.form == Form::Stream => {
+                ("second", [1, 2, 2], 10..17)
+            }
+            (Variant::FallbackRefuses | Variant::FallbackRejects, _) => {
+                ("second", [1, 2, 1], 10..17)
+            }
             (Variant::DeafBefore, _) => ("second", [1, 1, 0], 7..12),
             (Variant::FirstRefuses, _) => ("second", [1, 1, 0], 5..6),
             (Variant::Both, _) if self.has_fallback => (paid, [runs, runs, 1], twice),
@@ -256,7 +266,9 @@ impl OneRequest {
     async fn ask(&self, servers: &Servers, cluster: &Cluster) -> Outcome {
         let (at_first, at_second) = match self.variant {
             Variant::First | Variant::Leaves => (self.fault, None),
-            Variant::Both | Variant::FallbackRefuses => (self.fault, Some(self.fault)),
+            Variant::Both | Variant::FallbackRefuses | Variant::FallbackRejects => {
+                (self.fault, Some(self.fault))
+            }
             Variant::SecondCrashes => (self.fault, Some(Crash(Nothing))),
             Variant::DeafBefore => {
                 // It still has a warm-up, so its node checks it each second.
@@ -271,8 +283,10 @@ impl OneRequest {
         if let Some(fault) = at_second {
             servers.second.set_fault(fault);
         }
-        if let (Variant::FallbackRefuses, Some(paid)) = (self.variant, &servers.paid) {
-            paid.set_fault(Status(429));
+        match (self.variant, &servers.paid) {
+            (Variant::FallbackRefuses, Some(paid)) => paid.set_fault(Status(429)),
+            (Variant::FallbackRejects, Some(paid)) => paid.set_fault(Status(400)),
+            _ => {}
         }
         let (prompt, start) = (unique(QUESTION), Instant::now());
         let request = async {
@@ -336,6 +350,13 @@ async fn a_request_returns_to_a_deaf_server_if_the_other_one_refuses_it() {
     run_only(Variant::SecondRefuses, Deaf(Nothing)).await;
     run_only(Variant::FirstRefuses, Deaf(Nothing)).await;
     run_only(Variant::DeafBefore, Deaf(Nothing)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_returns_to_a_deaf_server_if_the_fallback_calls_it_invalid() {
+    let is_it = |it: &OneRequest| it.variant == Variant::FallbackRejects;
+    with_trusted_tls(async |tls| sweep(Some(tls), |all| all.filter(|(_, it)| is_it(it))).await)
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
