@@ -12,7 +12,7 @@ use crate::choosing_nodes::fallback::{attempts, has_verdict};
 use crate::health::breaker::circuit::Availability;
 use crate::ranking::ServerRank;
 use crate::service::call::ModelCall;
-use astromesh_core::api::ATTEMPTS_HEADER;
+use astromesh_core::api::{ATTEMPTS_HEADER, ModelServer};
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
@@ -34,7 +34,7 @@ impl ModelCall {
         mut failure: Routed,
     ) -> Routed {
         if self.ledger.may_use_each_fallback()
-            || self.ledger.may_use_fallback() && !self.sender.origin.is_node()
+            || self.ledger.has_last_attempt() && !self.sender.origin.is_node()
         {
             failure = self.ask_fallbacks(request, failure).await;
         }
@@ -50,7 +50,10 @@ impl ModelCall {
     /// Asks the unused fallbacks in turn, until one has judged the request or the ledger allows no further one. If they have had only one
     /// run then, that is repeated: its error may have passed, or the name may stand for another service on the next machine.
     async fn ask_fallbacks(&self, request: &ModelRequest, mut routed: Routed) -> Routed {
-        let providers = self.fallback_names(request).await;
+        let providers = self.choose_fallbacks(request).await;
+        if !self.ledger.may_use_each_fallback() && !self.ledger.may_use_fallback() {
+            return routed;
+        }
         for is_repeat in [false, true] {
             for provider in &providers {
                 let used = self.ledger.used_fallbacks();
@@ -154,7 +157,9 @@ impl ModelCall {
     }
 
     /// The names of the fallback providers on all reachable nodes. The one with the best rank for the request comes first.
-    async fn fallback_names(&self, request: &ModelRequest) -> Vec<String> {
+    ///
+    /// Beside a paid fallback, the owner's servers count as none: the request may crash them, and a run there uses up no last attempt.
+    async fn choose_fallbacks(&self, request: &ModelRequest) -> Vec<String> {
         let Ok(target) = self.target(request).await else {
             return Vec::new();
         };
@@ -177,18 +182,15 @@ impl ModelCall {
         let usable = ranks.filter(|(rank, _)| {
             rank.name <= target.worst_name && rank.availability != Availability::Excluded
         });
-        let (mut usable, mut names) = (Vec::from_iter(usable), Vec::new());
-        // The others are the owner's servers, which the request may crash.
-        if usable.iter().any(|(rank, _)| rank.is_paid_fallback()) {
-            usable.retain(|(rank, _)| rank.is_paid_fallback());
+        let (paid, own): (Vec<_>, Vec<_>) = usable.partition(|(rank, _)| rank.is_paid_fallback());
+        let (paid, own) = (names_by_rank(paid), names_by_rank(own));
+        if paid.is_empty() {
+            return own;
         }
-        usable.sort_by_key(|(rank, _)| *rank);
-        for (_, server) in usable {
-            if !names.contains(&server.name) {
-                names.push(server.name.clone());
-            }
+        for name in own.iter().filter(|name| !paid.contains(name)) {
+            self.ledger.forget_used_fallback(name);
         }
-        names
+        paid
     }
 
     /// Reads the body of a `failure` into memory. It holds a slot of its node, which the next attempt may need.
@@ -209,4 +211,16 @@ impl ModelCall {
             }
         }
     }
+}
+
+/// Each name of these `servers` once, the best first.
+fn names_by_rank(mut servers: Vec<(ServerRank, &ModelServer)>) -> Vec<String> {
+    servers.sort_by_key(|(rank, _)| *rank);
+    let mut names = Vec::new();
+    for (_, server) in servers {
+        if !names.contains(&server.name) {
+            names.push(server.name.clone());
+        }
+    }
+    names
 }

@@ -1,11 +1,11 @@
 //! The fallback of one node, beside the server of another machine.
 
 use super::scene::{
-    Form, LUCKY, Place, Scene, Server, UNLUCKY, ask, ask_many, mesh, with_trusted_tls,
+    Form, LUCKY, Place, Scene, Server, UNLUCKY, WORK, ask, ask_many, mesh, with_trusted_tls,
 };
 use crate::support::{Reports, TestNode, eventually, header_map, post_json, post_with, settle};
 use astromeshd::Daemon;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use lab::Link;
 use lab::servers::known_errors::KnownError;
 use lab::servers::raw::{Step, answer, part, stream};
@@ -147,12 +147,54 @@ async fn no_own_server_takes_the_last_attempt_from_a_paid_fallback() {
             let answer = ask(&nodes[0], UNLUCKY, Form::Plain).await;
             let crashed = own.iter().filter(|it| it.unlucky_runs() > 0);
             assert_eq!(crashed.count(), 2, "{third:?}");
-            // A server behind a service is a fallback too. If the request begins there, it has had its fallback.
-            if !is_behind_service || own[2].unlucky_runs() == 0 {
-                assert_eq!(answer, "paid", "{third:?}");
-            }
+            assert_eq!(answer, "paid", "{third:?}");
             join_all(nodes.into_iter().map(Daemon::kill)).await;
         }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_behind_a_service_does_not_use_up_the_paid_fallback() {
+    with_trusted_tls(async |tls| {
+        // Chance decides which machine is asked first.
+        for _ in 0..8 {
+            let own = join_all([(); 2].map(|()| Server::local("own"))).await;
+            let paid = Server::paid(tls).await;
+            for server in &own {
+                server.set_trouble(vec![Step::Cut]);
+            }
+            let usual = [own[0].provider.clone(), paid.provider.clone()];
+            let behind_service = [paid.without_model(), own[1].provider.clone()];
+            let nodes = mesh(&[&[], &usual, &behind_service]).await;
+            // The first chat keeps one machine busy, so the second begins at the other.
+            let (_, answer) = join(ask(&nodes[0], LUCKY, Form::Plain), async {
+                sleep(WORK / 5).await;
+                ask(&nodes[0], UNLUCKY, Form::Plain).await
+            })
+            .await;
+            assert_eq!((answer.as_str(), paid.unlucky_runs()), ("paid", 1));
+            join_all(nodes.into_iter().map(Daemon::kill)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_crashes_only_two_own_servers_behind_a_service() {
+    with_trusted_tls(async |tls| {
+        let own = join_all(["a", "b", "c"].map(Server::local)).await;
+        let mut providers = vec![Server::paid(tls).await.without_model()];
+        for server in &own {
+            server.set_trouble(vec![Step::Cut]);
+            providers.push(server.provider.clone());
+        }
+        let nodes = mesh(&[&providers]).await;
+        ask(&nodes[0], UNLUCKY, Form::Plain).await;
+        let mut runs: Vec<_> = own.iter().map(Server::unlucky_runs).collect();
+        runs.sort();
+        // A connection may only have been stale, so the request is sent again on a new one.
+        assert_eq!(runs, [0, 2, 2]);
     })
     .await;
 }
