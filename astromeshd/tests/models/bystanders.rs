@@ -8,6 +8,7 @@ mod bad_requests;
 mod blocks;
 mod broken_servers;
 mod other_machines;
+mod own_fallbacks;
 mod restarts;
 pub(super) mod scene;
 

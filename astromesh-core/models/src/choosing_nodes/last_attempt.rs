@@ -2,7 +2,8 @@
 //!
 //! A fallback provider is another kind of server, and is configured for this case. The node that the client has called makes that
 //! attempt, because only it can choose among the fallbacks of all nodes. Without a fallback, a node that has only paused gets it.
-//! If fallbacks were [held back](super::fallback), each one has such an attempt: a single node would have reached them within the limits.
+//! If paid fallbacks were [held back](super::fallback), each one has such an attempt: a single node would have reached them within the limits.
+//! An own server behind a paid service is a fallback too. The request may crash it, so it gets one only if no fallback has run it.
 //!
 //! A request that has left a server for its silence, and then has no answer, returns there. Nobody knows beforehand that the other
 //! servers refuse or fail it, or that the retry budget is empty.
@@ -12,7 +13,7 @@ use crate::choosing_nodes::fallback::{attempts, has_verdict};
 use crate::health::breaker::circuit::Availability;
 use crate::ranking::ServerRank;
 use crate::service::call::ModelCall;
-use astromesh_core::api::{ATTEMPTS_HEADER, ModelServer};
+use astromesh_core::api::ATTEMPTS_HEADER;
 use astromesh_core::config::settings::Service;
 use astromesh_core::http::{empty, full, read_bounded};
 use astromesh_core::streams::event_splitter::MAX_HELD_BYTES;
@@ -25,6 +26,12 @@ use std::slice::from_ref;
 
 /// The longest body with which a node ends a request: an unfinished answer that it has held, and the last part of it.
 const MAX_FAILURE_BYTES: usize = 2 * MAX_HELD_BYTES;
+
+/// The name of a fallback provider on one or more nodes.
+struct Fallback {
+    name: String,
+    is_paid: bool,
+}
 
 impl ModelCall {
     /// Returns the result of the last attempt, or the `failure` if there is none.
@@ -47,31 +54,24 @@ impl ModelCall {
         failure
     }
 
-    /// Asks the unused fallbacks in turn, until one has judged the request or the ledger allows no further one. If they have had only one
-    /// run then, that is repeated: its error may have passed, or the name may stand for another service on the next machine.
+    /// Asks the fallbacks that are due in turn, until one has judged the request or the ledger allows no further one.
     async fn ask_fallbacks(&self, request: &ModelRequest, mut routed: Routed) -> Routed {
-        let providers = self.choose_fallbacks(request).await;
-        if !self.ledger.may_use_each_fallback() && !self.ledger.may_use_fallback() {
-            return routed;
-        }
+        let fallbacks = self.fallbacks(request).await;
         for is_repeat in [false, true] {
-            for provider in &providers {
-                let used = self.ledger.used_fallbacks();
-                let is_due = match is_repeat {
-                    false => !used.contains(provider),
-                    true => used == from_ref(provider),
-                };
-                if !is_due {
+            for fallback in &fallbacks {
+                if !self.is_due(fallback, &fallbacks, is_repeat) {
                     continue;
                 }
                 self.release_slot(&mut routed, request).await;
                 let mut request = request.clone();
-                (request.provider, request.needs_fallback) = (Some(provider.clone()), true);
+                request.provider = Some(fallback.name.clone());
+                // An own server of another machine may have the same name.
+                request.needs_fallback = fallback.is_paid;
                 let is_judged;
                 (routed, is_judged) = self.route_again(&request, None, routed).await;
                 if is_judged {
                     // Its stream may still break.
-                    self.ledger.record_used_fallback(provider);
+                    self.ledger.record_used_fallback(&fallback.name);
                 }
                 if is_judged || !self.ledger.may_use_each_fallback() {
                     return routed;
@@ -79,6 +79,21 @@ impl ModelCall {
             }
         }
         routed
+    }
+
+    /// Whether this one of `all` fallbacks gets the request now, in the first round or in the repeated one.
+    fn is_due(&self, fallback: &Fallback, all: &[Fallback], is_repeat: bool) -> bool {
+        let mut used = self.ledger.used_fallbacks();
+        if fallback.is_paid {
+            used.retain(|name| !is_own(name, all));
+        }
+        let has_own_attempt = fallback.is_paid && self.ledger.may_use_each_fallback();
+        match (has_own_attempt, is_repeat) {
+            (false, _) => used.is_empty() && !is_repeat,
+            (true, false) => !used.contains(&fallback.name),
+            // The error of the only run may have passed, or the name may stand for another service on the next machine.
+            (true, true) => used == from_ref(&fallback.name),
+        }
     }
 
     /// The silent server that gets the request again, if it has ended as `routed`.
@@ -156,10 +171,8 @@ impl ModelCall {
             && !self.models.is_from_fallback(node, &routed.response)
     }
 
-    /// The names of the fallback providers on all reachable nodes. The one with the best rank for the request comes first.
-    ///
-    /// Beside a paid fallback, the owner's servers count as none: the request may crash them, and a run there uses up no last attempt.
-    async fn choose_fallbacks(&self, request: &ModelRequest) -> Vec<String> {
+    /// The fallback providers on all reachable nodes, by their rank for the request. If own servers have failed it, the paid ones come first.
+    async fn fallbacks(&self, request: &ModelRequest) -> Vec<Fallback> {
         let Ok(target) = self.target(request).await else {
             return Vec::new();
         };
@@ -182,15 +195,21 @@ impl ModelCall {
         let usable = ranks.filter(|(rank, _)| {
             rank.name <= target.worst_name && rank.availability != Availability::Excluded
         });
-        let (paid, own): (Vec<_>, Vec<_>) = usable.partition(|(rank, _)| rank.is_paid_fallback());
-        let (paid, own) = (names_by_rank(paid), names_by_rank(own));
-        if paid.is_empty() {
-            return own;
+        let mut usable = Vec::from_iter(usable);
+        usable.sort_by_key(|(rank, _)| *rank);
+        let mut all: Vec<Fallback> = Vec::new();
+        for (rank, server) in usable {
+            let (name, is_paid) = (server.name.clone(), rank.is_paid_fallback());
+            match all.iter_mut().find(|it| it.name == name) {
+                Some(known) => known.is_paid |= is_paid,
+                None => all.push(Fallback { name, is_paid }),
+            }
         }
-        for name in own.iter().filter(|name| !paid.contains(name)) {
-            self.ledger.forget_used_fallback(name);
+        let used = self.ledger.used_fallbacks();
+        if self.ledger.has_deferred_fallbacks() || used.iter().any(|name| is_own(name, &all)) {
+            all.sort_by_key(|it| !it.is_paid);
         }
-        paid
+        all
     }
 
     /// Reads the body of a `failure` into memory. It holds a slot of its node, which the next attempt may need.
@@ -213,14 +232,7 @@ impl ModelCall {
     }
 }
 
-/// Each name of these `servers` once, the best first.
-fn names_by_rank(mut servers: Vec<(ServerRank, &ModelServer)>) -> Vec<String> {
-    servers.sort_by_key(|(rank, _)| *rank);
-    let mut names = Vec::new();
-    for (_, server) in servers {
-        if !names.contains(&server.name) {
-            names.push(server.name.clone());
-        }
-    }
-    names
+/// Whether only own servers have this `name` among the `fallbacks`.
+fn is_own(name: &str, fallbacks: &[Fallback]) -> bool {
+    fallbacks.iter().any(|it| it.name == name && !it.is_paid)
 }

@@ -1,14 +1,15 @@
 //! The fallback of one node, beside the server of another machine.
 
 use super::scene::{
-    Form, LUCKY, Place, Scene, Server, UNLUCKY, WORK, ask, ask_many, mesh, with_trusted_tls,
+    Form, LUCKY, Place, Scene, Server, UNLUCKY, WORK, ask, ask_many, broken_stream, mesh,
+    with_trusted_tls,
 };
 use crate::support::{Reports, TestNode, eventually, header_map, post_json, post_with, settle};
 use astromeshd::Daemon;
 use futures_util::future::{join, join_all};
 use lab::Link;
 use lab::servers::known_errors::KnownError;
-use lab::servers::raw::{Step, answer, part, stream};
+use lab::servers::raw::{Step, answer};
 use serde_json::json;
 use std::ops::Range;
 use std::slice::from_ref;
@@ -129,72 +130,26 @@ async fn the_only_fallback_gets_two_runs_however_many_machines_have_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_own_server_takes_the_last_attempt_from_a_paid_fallback() {
+async fn the_broken_streams_of_own_servers_take_no_run_from_the_fallbacks() {
     with_trusted_tls(async |tls| {
-        // Chance decides which machines are asked first.
-        for is_behind_service in [false, true].repeat(4) {
-            let own = join_all([(); 3].map(|()| Server::local("own"))).await;
-            let paid = Server::paid(tls).await;
-            for server in &own {
-                server.set_trouble(vec![Step::Cut]);
-            }
-            let usual = |place: usize| [own[place].provider.clone(), paid.provider.clone()];
-            let third = match is_behind_service {
-                true => vec![paid.without_model(), own[2].provider.clone()],
-                false => vec![own[2].provider.replace("name: own", "name: paid")],
-            };
-            let nodes = mesh(&[&[], &usual(0), &usual(1), &third]).await;
-            let answer = ask(&nodes[0], UNLUCKY, Form::Plain).await;
-            let crashed = own.iter().filter(|it| it.unlucky_runs() > 0);
-            assert_eq!(crashed.count(), 2, "{third:?}");
-            assert_eq!(answer, "paid", "{third:?}");
-            join_all(nodes.into_iter().map(Daemon::kill)).await;
-        }
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_crash_behind_a_service_does_not_use_up_the_paid_fallback() {
-    with_trusted_tls(async |tls| {
-        // Chance decides which machine is asked first.
-        for _ in 0..8 {
-            let own = join_all([(); 2].map(|()| Server::local("own"))).await;
-            let paid = Server::paid(tls).await;
-            for server in &own {
-                server.set_trouble(vec![Step::Cut]);
-            }
-            let usual = [own[0].provider.clone(), paid.provider.clone()];
-            let behind_service = [paid.without_model(), own[1].provider.clone()];
-            let nodes = mesh(&[&[], &usual, &behind_service]).await;
-            // The first chat keeps one machine busy, so the second begins at the other.
-            let (_, answer) = join(ask(&nodes[0], LUCKY, Form::Plain), async {
-                sleep(WORK / 5).await;
-                ask(&nodes[0], UNLUCKY, Form::Plain).await
-            })
-            .await;
-            assert_eq!((answer.as_str(), paid.unlucky_runs()), ("paid", 1));
-            join_all(nodes.into_iter().map(Daemon::kill)).await;
-        }
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_request_crashes_only_two_own_servers_behind_a_service() {
-    with_trusted_tls(async |tls| {
-        let own = join_all(["a", "b", "c"].map(Server::local)).await;
-        let mut providers = vec![Server::paid(tls).await.without_model()];
-        for server in &own {
-            server.set_trouble(vec![Step::Cut]);
-            providers.push(server.provider.clone());
-        }
-        let nodes = mesh(&[&providers]).await;
-        ask(&nodes[0], UNLUCKY, Form::Plain).await;
-        let mut runs: Vec<_> = own.iter().map(Server::unlucky_runs).collect();
-        runs.sort();
-        // A connection may only have been stale, so the request is sent again on a new one.
-        assert_eq!(runs, [0, 2, 2]);
+        let (own, failing) = (Server::local("own").await, Server::paid(tls).await);
+        let next = Server::paid(tls).await;
+        own.set_trouble(error(500));
+        failing.set_trouble(broken_stream());
+        let machine = [
+            own.provider.clone(),
+            failing.provider.clone(),
+            next.provider.replace("name: paid", "name: next"),
+        ];
+        let nodes = mesh(&[&[], &machine, &machine, &machine]).await;
+        let (answer, ()) = join(ask(&nodes[0], UNLUCKY, Form::Plain), async {
+            sleep(WORK / 2).await;
+            own.set_trouble(broken_stream());
+        })
+        .await;
+        assert_eq!(answer, "paid");
+        let runs = [&own, &failing, &next].map(Server::unlucky_runs);
+        assert_eq!(runs, [3, 1, 1]);
     })
     .await;
 }
@@ -240,11 +195,6 @@ async fn after_two_crashes_the_crash_or_the_refusal_of_a_fallback_ends_the_reque
         }
     })
     .await;
-}
-
-fn broken_stream() -> Vec<Step> {
-    let role = json!({"choices": [{"delta": {"role": "assistant"}}]});
-    vec![stream(), part(&format!("data: {role}\n\n")), Step::Cut]
 }
 
 fn error(status: u16) -> Vec<Step> {

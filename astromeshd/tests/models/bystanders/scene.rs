@@ -100,6 +100,12 @@ impl Place {
     }
 }
 
+/// A stream that breaks off before its first word.
+pub(super) fn broken_stream() -> Vec<Step> {
+    let role = json!({"choices": [{"delta": {"role": "assistant"}}]});
+    vec![stream(), part(&format!("data: {role}\n\n")), Step::Cut]
+}
+
 /// The same response after two seconds.
 pub(super) fn slowly(mut steps: Vec<Step>) -> Vec<Step> {
     steps.insert(0, Step::Wait(Duration::from_secs(2)));
