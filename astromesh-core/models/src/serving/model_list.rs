@@ -8,6 +8,7 @@ use crate::{Models, Providers, Sender};
 use astromesh_core::api::{Model, ModelList, ModelServer, NodeServers};
 use astromesh_core::config::settings::Service;
 use astromesh_router::{Need, RequestOrigin};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -78,13 +79,12 @@ impl Models {
             let nodes = nodes.iter().filter(move |node| node.asleep == is_asleep);
             let servers = nodes.flat_map(|node| &node.models);
             let models = servers.flat_map(|server| &server.models);
-            models.map(|model| &model.id).collect::<BTreeSet<_>>()
+            models.map(|model| &model.id)
         };
-        let asleep = models(true);
-        list.asleep = asleep
-            .difference(&models(false))
-            .map(|id| (*id).clone())
-            .collect();
+        list.asleep = models(true).cloned().collect();
+        for id in models(false) {
+            list.asleep.remove(id);
+        }
         list
     }
 
@@ -139,9 +139,14 @@ fn merge(servers: &[&ModelServer], is_complete: bool) -> ModelList {
         servers.flat_map(|server| &server.models)
     };
     // A client that fills the window of a fallback would pay for each chat, or have it cut.
-    let first_choice: HashSet<&str> = models(false).map(|model| model.id.as_str()).collect();
+    let first_choice: LazyCell<HashSet<&str>, _> =
+        LazyCell::new(|| models(false).map(|model| model.id.as_str()).collect());
     let others = models(true).filter(|model| !first_choice.contains(model.id.as_str()));
-    let mut list = ModelList::of(models(false).chain(others).cloned().collect());
+    let mut entries: Vec<&Model> = models(false).chain(others).collect();
+    // Replicas mostly have equal entries, and a copy costs more than a comparison.
+    entries.sort_by_key(|model| &model.id);
+    entries.dedup();
+    let mut list = ModelList::of(entries.into_iter().cloned().collect());
     for model in &mut list.data {
         // Another node may list further fields, such as the command line of llama.cpp with its token.
         model.more = published_fields::of_listed(&model.more);

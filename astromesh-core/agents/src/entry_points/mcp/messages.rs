@@ -268,11 +268,10 @@ pub(crate) fn list_tools(id: &Value, agents: &[AgentStatus]) -> Response {
             "required": ["query"],
         }})
     });
-    let tools: Vec<Value> = tools.collect();
-    result(
-        id,
-        value!({"tools": tools, "ttlMs": 0, "cacheScope": "private"}),
-    )
+    // The macro would copy the tools.
+    let mut fields = value!({"tools": [], "ttlMs": 0, "cacheScope": "private"});
+    fields["tools"] = tools.collect();
+    result(id, fields)
 }
 
 /// The response to a message without an answer.
@@ -372,10 +371,9 @@ fn discovered() -> Value {
 fn result(id: &Value, mut fields: Value) -> Response {
     fields["resultType"] = value!("complete");
     fields["_meta"] = value!({"io.modelcontextprotocol/serverInfo": program()});
-    json(
-        StatusCode::OK,
-        &value!({"jsonrpc": "2.0", "id": id, "result": fields}),
-    )
+    let mut answer = value!({"jsonrpc": "2.0", "id": id});
+    answer["result"] = fields;
+    json(StatusCode::OK, &answer)
 }
 
 fn error(status: StatusCode, id: &Value, failure: &Value) -> Response {
