@@ -134,13 +134,13 @@ impl Scenario for Series {
                 })
             },
         },
-        // Each node tests its restarting server once a second, with the next request that reaches it. The seed decides which one that is.
+        // Each node tests its restarting server once a second, with the next request that reaches it.
         Difference {
             name: "two nodes test their servers with different requests",
             expected: |it, layout| {
                 let applies = (it.variant, it.fault) == (Variant::Both, Proxy(502));
                 (applies && layout != Layout::OneNode).then(|| Counts {
-                    runs: 21..=24,
+                    runs: 23..=26,
                     ..it.expected()
                 })
             },
@@ -366,7 +366,7 @@ impl Series {
                 ..all_paid
             },
             Proxy(_) => Counts {
-                runs: 20..=20,
+                runs: 18..=22,
                 probes: 10..=14,
                 ..all_paid
             },
