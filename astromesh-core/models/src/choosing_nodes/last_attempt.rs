@@ -87,8 +87,8 @@ impl ModelCall {
         if fallback.is_paid {
             used.retain(|name| !is_own(name, all));
         }
-        let has_own_attempt = fallback.is_paid && self.ledger.may_use_each_fallback();
-        match (has_own_attempt, is_repeat) {
+        let was_held = fallback.is_paid && self.ledger.may_use_each_fallback();
+        match (was_held, is_repeat) {
             (false, _) => used.is_empty() && !is_repeat,
             (true, false) => !used.contains(&fallback.name),
             // The error of the only run may have passed, or the name may stand for another service on the next machine.
