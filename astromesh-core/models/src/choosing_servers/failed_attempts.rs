@@ -102,6 +102,18 @@ impl FailedAttempts {
         }
     }
 
+    /// Records that a fallback that works is held back. Its answer would have counted against each provider that has failed, so this
+    /// counts against those whose failure the request cannot have caused.
+    pub(crate) fn passed_on(&self, wanted: &Wanted, changes: &Changes) {
+        let own_faults = self
+            .failed()
+            .filter(|it| !it.no_answer.may_be_caused_by_request());
+        for FailedAttempt { provider, .. } in own_faults {
+            let wanted = provider.endpoint.own_request(wanted);
+            provider.health.observe(Event::PassedOn(&wanted), changes);
+        }
+    }
+
     /// Each provider that has failed, with its reason.
     fn failures(&self) -> Vec<String> {
         self.failed()

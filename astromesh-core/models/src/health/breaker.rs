@@ -72,6 +72,11 @@ impl CircuitBreaker {
                 suspicion,
             } => effects = self.fail(wanted, fault, reason, suspicion, now),
             Event::AnsweredElsewhere(wanted) => self.back_off(wanted),
+            // Until the probes have ended, they decide.
+            Event::PassedOn(wanted) if self.breakdowns.has_failed_test(&wanted.model) => {
+                self.back_off(wanted);
+            }
+            Event::PassedOn(_) => {}
             Event::FailedElsewhere(wanted) => {
                 self.excuse(wanted, now);
                 effects.wake_queues = Some(Duration::ZERO);

@@ -10,6 +10,7 @@ use super::{Difference, Scenario, sweep};
 use crate::models::bystanders::scene::with_trusted_tls;
 use futures_util::future::{join, join_all};
 use lab::sample;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -130,17 +131,6 @@ impl Scenario for Series {
                 (applies && !it.has_fallback && is_remote(layout)).then(|| Counts {
                     runs: 8..=12,
                     recovery: 0..=18,
-                    ..it.expected()
-                })
-            },
-        },
-        // Each node tests its restarting server once a second, with the next request that reaches it.
-        Difference {
-            name: "two nodes test their servers with different requests",
-            expected: |it, layout| {
-                let applies = (it.variant, it.fault) == (Variant::Both, Proxy(502));
-                (applies && layout != Layout::OneNode).then(|| Counts {
-                    runs: 23..=26,
                     ..it.expected()
                 })
             },
@@ -439,4 +429,49 @@ async fn a_broken_server_is_avoided_alike_in_each_layout() {
 #[ignore = "slow"]
 async fn a_broken_server_is_avoided_alike_beside_a_paid_fallback() {
     with_trusted_tls(async |tls| sweep::<Series, _>(Some(tls), |all| sample(all, 13)).await).await;
+}
+
+/// The back-off grows only for failures that a fallback would have answered. Otherwise a healthy server would stay idle until it is over.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn both_servers_return_at_once_after_requests_that_the_fallback_has_failed_too() {
+    with_trusted_tls(async |tls| {
+        let servers = Servers::new(Some(tls)).await;
+        let paid = servers.paid.as_ref().unwrap();
+        for (prompt, own_fault, paid_fault) in [
+            (QUESTION, Proxy(502), Proxy(502)),
+            (BAD_INPUT, Slow(500), Status(400)),
+        ] {
+            for layout in Layout::ALL {
+                let cluster = servers.start(layout).await;
+                let faults = [
+                    (&servers.first, own_fault),
+                    (&servers.second, own_fault),
+                    (paid, paid_fault),
+                ];
+                for (server, fault) in faults {
+                    match prompt {
+                        QUESTION => server.set_fault(fault),
+                        _ => server.state().fault_of_bad_input = Some(fault),
+                    }
+                }
+                // Each circuit of the fallback is half-open again before the next request.
+                for _ in 0..16 {
+                    sleep(Duration::from_secs(6)).await;
+                    assert!(!cluster.ask(prompt, Form::Whole).await.is_whole);
+                }
+                faults.iter().for_each(|(server, _)| server.repair());
+                sleep(Duration::from_secs(2)).await;
+                // A half-open circuit admits one request.
+                for _ in 0..3 {
+                    join(cluster.warm_up(), cluster.warm_up()).await;
+                }
+                let replies = join_all([(); 8].map(|()| cluster.ask(QUESTION, Form::Whole))).await;
+                let ends: BTreeSet<_> = replies.iter().map(|it| it.end.as_str()).collect();
+                assert_eq!(ends, ["first", "second"].into(), "{prompt}, {layout:?}");
+                cluster.stop().await;
+            }
+        }
+    })
+    .await;
 }

@@ -31,6 +31,8 @@ struct Evidence {
     has_failed_probe: bool,
     /// Whether a probe is open.
     is_probed: bool,
+    /// Whether a request has failed when the probes had already ended.
+    has_failed_test: bool,
 }
 
 #[derive(Debug)]
@@ -64,6 +66,7 @@ impl Breakdowns {
         let evidence = models.entry(key).or_default();
         let is_failed_load = subject == Some(ErrorSubject::Loading);
         if let Some(try_id) = try_id {
+            evidence.has_failed_test = evidence.failed.len() >= FAILURES_DESPITE_PROBE;
             let earlier = evidence.failed.iter().position(|it| it.try_id == try_id);
             let earlier = earlier.map(|index| evidence.failed.remove(index));
             let request = FailedRequest {
@@ -105,6 +108,12 @@ impl Breakdowns {
         if models.remove(&key).is_some_and(|it| it.is_probed) {
             models.entry(key).or_default().is_probed = true;
         }
+    }
+
+    /// Whether the server gets no more probes for `model`, and has failed a further request since then.
+    pub(super) fn has_failed_test(&self, model: &str) -> bool {
+        let evidence = self.0.get(&names::key(model));
+        evidence.is_some_and(|it| it.has_failed_test)
     }
 
     /// Whether the earlier tries of this request show that it would fail here again.

@@ -27,6 +27,8 @@ pub(crate) enum Event<'a> {
     },
     /// Another server has answered a request that has failed here, so this server is at fault.
     AnsweredElsewhere(&'a Wanted),
+    /// A request that has failed here would now go to a fallback that works, but that is held back. This node will not learn who answers.
+    PassedOn(&'a Wanted),
     /// Such a request has failed at two servers, so it was probably the reason.
     FailedElsewhere(&'a Wanted),
     /// The failure of such a request looks like a crash.
