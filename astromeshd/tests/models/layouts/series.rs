@@ -356,7 +356,7 @@ impl Series {
                 ..all_paid
             },
             Proxy(_) => Counts {
-                runs: 18..=22,
+                runs: 20..=22,
                 probes: 10..=14,
                 ..all_paid
             },
@@ -431,7 +431,7 @@ async fn a_broken_server_is_avoided_alike_beside_a_paid_fallback() {
     with_trusted_tls(async |tls| sweep::<Series, _>(Some(tls), |all| sample(all, 13)).await).await;
 }
 
-/// The back-off grows only for failures that a fallback would have answered. Otherwise a healthy server would stay idle until it is over.
+/// Neither a fallback that is down nor a bad request lengthens the back-off, which would keep a healthy server idle.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn both_servers_return_at_once_after_requests_that_the_fallback_has_failed_too() {
