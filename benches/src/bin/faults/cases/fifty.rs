@@ -109,6 +109,15 @@ async fn serf_agents() -> Vec<SerfAgent> {
             wait_for_serf_members(1, host, rpc).await;
         }
     }
+    wait_for_serf_members(N, &hosts[0], rpc).await;
+    // Gossip can miss an agent, and its next full exchange can be over a minute away. A join is such an exchange.
+    for host in &hosts[1..] {
+        let mut join = Command::new("serf");
+        join.args(["join", &format!("-rpc-addr={host}:{rpc}")]);
+        let joined = join.arg(format!("{}:{gossip}", hosts[0])).output();
+        let joined = joined.expect("serf starts");
+        assert!(joined.status.success(), "serf at {host}: {joined:?}");
+    }
     for host in hosts.iter().step_by(7) {
         wait_for_serf_members(N, host, rpc).await;
     }
